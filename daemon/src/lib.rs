@@ -1,53 +1,25 @@
 //! musterd: composes discovery, init and pki into one node. The only crate that knows Raft.
+//!
+//! Each folder is one subject, with its controllers. A controller is a small loop that compares desired and actual
+//! state, does what is missing, and sleeps until something changes. It is correct from any initial state, even if
+//! events are lost or repeated. [`node`] starts them; [`api`] translates and authorises calls.
 
-pub mod agreed_config;
-pub mod allocator;
+mod aliases;
 pub mod api;
-pub mod args;
-#[cfg(test)]
-mod bounds;
-pub mod certificate;
-pub mod clock;
-#[cfg(test)]
-mod clock_recovery;
-mod clock_steps;
-pub mod compose;
-pub mod controllers;
-pub mod convert;
-pub mod core_dump;
-pub mod disruptions;
-pub mod etcd_clients;
-mod etcd_comparison;
-pub mod etcd_snapshot;
-pub mod fatal;
-pub mod fleet_lock;
-pub mod hooks;
-mod imported_authorities;
-pub mod kubernetes_keys;
-pub mod log_output;
-pub mod manifest_files;
-pub mod member;
+pub mod audit;
+pub mod config;
+pub mod etcd;
+pub mod health;
+pub mod kubernetes;
+pub mod machine;
 pub mod membership;
-pub mod node_paths;
-pub mod node_reset;
-pub mod open_files;
-pub mod operator_reset;
-pub mod own_addresses;
-pub mod ports;
-pub mod prepare;
+pub mod node;
+pub mod pki;
+pub mod process;
 pub mod raft;
 pub mod releases;
-pub mod restart;
-pub mod restore;
-pub mod rollout_observer;
-mod rollout_orders;
-pub mod saved_snapshots;
-pub mod state_dir;
-pub mod status;
-pub mod tasks;
-pub mod throttle;
-mod tick;
-pub mod trust_store;
-pub mod unit_orders;
-pub mod user_check;
-mod version;
+pub mod rollout;
+pub mod startup;
+
+#[doc(hidden)]
+pub use aliases::*;

@@ -4,15 +4,15 @@
 mod accept;
 mod denials;
 pub mod hello;
-pub mod instances;
 pub mod listen;
 pub mod node;
-pub mod node_calls;
-pub mod node_status;
 pub mod operator;
-mod port_probes;
 pub mod relay;
 mod revocation;
-pub mod slot_request;
-mod status;
 mod unproven;
+
+// Public paths of earlier releases.
+pub use crate::health::node_status;
+pub use crate::machine::calls as node_calls;
+pub use crate::membership::instances;
+pub use crate::rollout::slot_request;

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::accept::accept;
 use super::unproven::UnprovenConnections;
-use crate::ports::OperatorPort;
+use crate::startup::ports::OperatorPort;
 
 /// Maximum number of new connections, in total and per source. The relay authenticates no client: the
 /// control-plane node does, and closes the connection of any other. Above the limit of one operator there,

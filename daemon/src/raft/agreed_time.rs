@@ -8,7 +8,7 @@ use super::acknowledgements::{Acknowledgements, ClockReading};
 use super::error::LocalRaftError;
 use super::group::RaftGroup;
 use super::retry::ATTEMPT_TIMEOUT;
-use crate::clock;
+use crate::process::clock;
 
 impl RaftGroup {
     /// On the leader: returns the time that the voters agree on. In a new term it waits for the first

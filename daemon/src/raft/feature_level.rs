@@ -5,7 +5,7 @@ use muster_types::FeatureLevel;
 use tonic::Status;
 
 use super::group::RaftGroup;
-use crate::version::VERSION;
+use crate::process::version::VERSION;
 
 impl RaftGroup {
     /// Refuses a message of a newer member that this build cannot read, and records the level that

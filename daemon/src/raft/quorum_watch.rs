@@ -13,7 +13,7 @@ use super::acknowledgements::{ClockReading, SharedAcknowledgements};
 use super::quorum::{Effect, LeaderState, QuorumSample, STUCK_AFTER, core_silence, step};
 use super::timing::{HEARTBEAT, QUORUM_TIMERS};
 use super::types::{LogReader, Raft};
-use crate::tick::next_tick;
+use crate::process::tick::next_tick;
 use muster_storage::{DiskStall, StoreScrubber};
 
 /// Interval of the samples of a follower that has a leader. It sends no heartbeats.

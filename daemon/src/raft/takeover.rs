@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::group::RaftGroup;
 use super::types::TypeConfig;
-use crate::clock;
+use crate::process::clock;
 
 /// A takeover that was not done.
 #[derive(Debug, thiserror::Error)]

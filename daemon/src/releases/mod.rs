@@ -1,6 +1,7 @@
 //! The releases on this node, as the rest of `musterd` uses them: the store, the keys that the configuration
 //! trusts, and the choice of the chunks that other nodes get.
 
+pub mod controller;
 pub mod sent;
 
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@
 //! 2. `check` parses its value, `rules` compares it with other fields.
 //! 3. `patches` selects the patches of the node, `document` merges them.
 //! 4. [`NodeConfig`] has it as a typed value, with the default filled in. `musterd` reads it there: at the
-//!    start in daemon/src/prepare, then in daemon/src/compose.rs.
+//!    start in daemon/src/startup/prepare, then in daemon/src/node/compose.rs.
 //!
 //! Reads checked values only. It reports no problem, and it does not know how a value is written.
 

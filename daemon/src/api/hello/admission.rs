@@ -15,8 +15,8 @@ use muster_types::{NodeId, NodeName};
 use tokio::time::Instant;
 
 use super::rejections::should_record;
-use crate::certificate;
-use crate::clock;
+use crate::pki::certificate;
+use crate::process::clock;
 use crate::raft::{GroupError, RaftGroup};
 use muster_state::command::AdmitMember;
 use muster_state::{AdmissionEffect, ClusterState, Command, Member, limits, view};

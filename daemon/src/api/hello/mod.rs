@@ -3,6 +3,7 @@
 //! admits nodes.
 
 mod admission;
+pub mod neighbours;
 mod own_token;
 mod redirect;
 mod rejections;
@@ -33,14 +34,14 @@ pub use own_token::{TokenValidityCache, token_validity};
 pub use redirect::redirect_for;
 pub use rejections::{audit, rejection_queue};
 
-use super::node_status::NodeStatusProvider;
-use crate::clock;
-use crate::convert;
+use crate::health::node_status::NodeStatusProvider;
+use crate::health::status::{self, StatusReader, StatusWriter};
+use crate::membership::convert;
+use crate::process::clock;
 use crate::raft::RaftGroup;
-use crate::status::{self, StatusReader, StatusWriter};
 use muster_state::{ClusterState, PowerAction, TokenStatus, view};
 
-use crate::version::VERSION;
+use crate::process::version::VERSION;
 
 /// The hello service of one node.
 #[derive(Debug)]

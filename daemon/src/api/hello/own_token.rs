@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use tracing::debug;
 
 use super::{HelloService, recent_state};
-use crate::clock;
+use crate::process::clock;
 use crate::raft::RaftGroup;
 
 /// Time limit for an answer. The control plane waits 1.2 s for a leader, and a new machine 1.5 s for a greeting.

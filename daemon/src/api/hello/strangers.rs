@@ -13,7 +13,8 @@ use muster_types::{NodeId, PublicKey};
 use tracing::{debug, warn};
 
 use super::{HelloService, HelloStage};
-use crate::{clock, convert};
+use crate::membership::convert;
+use crate::process::clock;
 use muster_state::TokenStatus;
 
 impl HelloService {

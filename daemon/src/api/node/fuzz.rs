@@ -15,12 +15,12 @@ use openraft::Vote;
 use prost::Message as _;
 
 use crate::api::hello::redirect_for;
-use crate::disruptions::DisruptionExecutor;
-use crate::node_paths::NodePaths;
+use crate::health::status::StatusWriter;
+use crate::machine::unit_orders::UnitOrders;
 use crate::raft::codec::{SnapshotHeader, decode, encode};
 use crate::releases::NodeReleases;
-use crate::status::StatusWriter;
-use crate::unit_orders::UnitOrders;
+use crate::rollout::disruptions::DisruptionExecutor;
+use crate::startup::node_paths::NodePaths;
 use muster_state::fixtures::{TestReplica, id};
 use muster_state::{ClusterState, Command, CommandOutcome, EtcdReport, ObservedEvent};
 

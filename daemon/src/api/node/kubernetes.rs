@@ -5,11 +5,11 @@ use muster_pki::leaf::public_key_of_request;
 use muster_types::NodeId;
 use tonic::Status;
 
-use crate::agreed_config;
-use crate::api::status::unavailable;
-use crate::clock;
-use crate::kubernetes_keys::KubernetesCertificateIssuer;
+use crate::config::agreed;
+use crate::pki::kubernetes_keys::KubernetesCertificateIssuer;
+use crate::process::clock;
 use crate::raft::RaftGroup;
+use crate::raft::grpc_status::unavailable;
 
 pub(super) async fn join(
     group: &RaftGroup,
@@ -20,7 +20,7 @@ pub(super) async fn join(
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     // An older state may have a node that was removed, or its former addresses.
     let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
-    let joined = agreed_config::of_state(&state).and_then(|config| {
+    let joined = agreed::of_state(&state).and_then(|config| {
         KubernetesCertificateIssuer::new(&state, &node, &config.cert_sans(), clock::now())?
             .join(&key)
     });

@@ -39,13 +39,13 @@ use tonic::{Request, Response, Status, Streaming};
 use view_stream::{ViewCache, Watcher, while_in_group};
 
 use super::hello::{redirect_for, token_validity};
-use super::node_calls::NodeCalls;
-use super::node_status::NodeStatusProvider;
-use super::slot_request;
-use crate::api::status::unavailable;
-use crate::clock;
+use crate::health::node_status::NodeStatusProvider;
+use crate::machine::calls::NodeCalls;
+use crate::process::clock;
 use crate::raft::codec::{decode, encode};
+use crate::raft::grpc_status::unavailable;
 use crate::raft::{AppliedCommand, LocalRaftError, RaftGroup, encode_evidence};
+use crate::rollout::slot_request;
 use muster_state::command::{MemberReport, RecordEvent};
 use muster_state::{Command, EtcdReport, ObservedEvent, view};
 use muster_storage::MAX_SNAPSHOT;

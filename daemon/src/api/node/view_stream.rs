@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::view_history::ViewHistory;
+use crate::process::throttle;
 use crate::raft::RaftGroup;
-use crate::throttle;
 use muster_state::{ClusterState, view};
 
 /// Time without a leader after which a node sends its watchers to another one. Also the interval of that check.

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use super::context::AUDITED_METADATA;
 use crate::api::denials::{Denial, Denials};
 use crate::api::listen::OperatorPeer;
-use crate::clock::cluster_now;
+use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
 
 /// Time after which an open stream is checked again if its caller's access does not expire.

@@ -13,12 +13,12 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use crate::api::node_calls::NodeCalls;
-use crate::api::status::unavailable;
-use crate::clock::cluster_now;
-use crate::etcd_clients::{CreateEtcdClientError, EtcdClients};
-use crate::etcd_comparison::EtcdDataComparison;
+use crate::etcd::clients::{CreateEtcdClientError, EtcdClients};
+use crate::etcd::comparison::EtcdDataComparison;
+use crate::machine::calls::NodeCalls;
+use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
+use crate::raft::grpc_status::unavailable;
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, OPERATOR_CHANGES,
     OperatorOrigin, RefusalKind,

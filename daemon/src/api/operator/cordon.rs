@@ -20,7 +20,7 @@ use super::OperatorContext;
 use super::audit_outcome::BegunAction;
 use super::context::{CallContext, not_begun};
 use super::kubernetes_status::cordon_message;
-use crate::kubernetes_keys::NOT_ENABLED;
+use crate::pki::kubernetes_keys::NOT_ENABLED;
 
 /// Time limit for the change of a cordon: less than an operator waits.
 const CORDON_TIMEOUT: Duration = Duration::from_secs(6);

@@ -18,10 +18,11 @@ use muster_types::{NodeId, Role, UnixMillis};
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::OperatorContext;
 use super::context::{CallContext, not_begun};
-use super::{OperatorContext, alarms};
-use crate::clock;
-use crate::etcd_clients;
+use crate::etcd::alarms;
+use crate::etcd::clients as etcd_clients;
+use crate::process::clock;
 use muster_state::{AuditAction, ClusterState};
 use muster_types::error::chain;
 

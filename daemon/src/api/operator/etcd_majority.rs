@@ -11,7 +11,7 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::not_begun;
 use super::overlapping_calls::{EarlierCalls, etcd_subject};
-use crate::api::status::unavailable;
+use crate::raft::grpc_status::unavailable;
 
 /// Time limit for a member of etcd to answer.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

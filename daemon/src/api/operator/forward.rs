@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::OperatorContext;
 use super::context::CallContext;
-use crate::api::node_calls::ReplyStream;
+use crate::machine::calls::ReplyStream;
 
 /// Time limit for a node to answer a call about itself, or to begin a stream.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(3);

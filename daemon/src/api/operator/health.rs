@@ -11,12 +11,13 @@ use muster_types::{ClusterId, NodeId};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes};
+use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
-use super::warnings::{ETCD_LAG, HealthInputs, MAX_FINDINGS, RAFT_LAG};
-use super::{OperatorContext, alarms};
-use crate::clock::cluster_now;
+use crate::etcd::alarms;
+use crate::health::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes};
+use crate::health::warnings::{ETCD_LAG, HealthInputs, MAX_FINDINGS, RAFT_LAG};
+use crate::process::clock::cluster_now;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::{ClusterState, PendingOperatorReset, QuorumEvidence, failure_tolerance};
 

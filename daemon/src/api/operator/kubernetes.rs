@@ -16,8 +16,8 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::CallContext;
 use super::etcd::lifetime;
-use crate::clock;
-use crate::kubernetes_keys::NOT_ENABLED;
+use crate::pki::kubernetes_keys::NOT_ENABLED;
+use crate::process::clock;
 
 impl OperatorContext {
     pub(super) async fn kubeconfig(

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
-use crate::kubernetes_keys::NOT_ENABLED;
+use crate::pki::kubernetes_keys::NOT_ENABLED;
 
 /// Time limit for the list of Nodes. With that of the nodes' own answers it is less than an operator waits.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);

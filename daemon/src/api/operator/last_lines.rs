@@ -10,7 +10,7 @@ use muster_types::text::sanitize;
 use muster_types::{NodeId, OperatorKey, UnixMillis};
 
 use super::OperatorContext;
-use crate::clock::cluster_now;
+use crate::process::clock::cluster_now;
 
 /// Time limit for the lines. The node has just answered, and its status is shown without them too.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,15 +2,12 @@
 //! answered here or forwarded to that node.
 
 mod access;
-mod alarms;
 mod audit;
 mod audit_outcome;
-mod blocked_ports;
 mod config;
 mod context;
 mod cordon;
 mod debug;
-mod drain_preview;
 mod etcd;
 mod etcd_majority;
 mod fan_out;
@@ -38,7 +35,6 @@ mod server;
 mod standard;
 mod tokens;
 mod units;
-mod warnings;
 
 use std::sync::Arc;
 

@@ -9,15 +9,15 @@ use muster_types::{NodeId, OperatorKey};
 use tonic::Status;
 
 use super::OperatorContext;
-use super::blocked_ports::probing_workers;
 use super::context::{CallContext, refusal_status};
-use crate::clock;
+use crate::health::blocked_ports::probing_workers;
+use crate::process::clock;
 use muster_state::Command;
 use muster_state::command::RaiseFeatureLevel;
 use muster_state::rollout::RolloutPhase;
 use muster_state::view::feature_levels;
 
-use crate::version::VERSION;
+use crate::process::version::VERSION;
 
 impl OperatorContext {
     #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
-use crate::clock::cluster_now;
+use crate::process::clock::cluster_now;
 
 impl OperatorContext {
     pub(super) async fn add_operator(

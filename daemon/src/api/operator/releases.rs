@@ -123,7 +123,7 @@ impl OperatorContext {
 
 /// Returns the keys that the configuration in force trusts.
 fn keys(state: &ClusterState) -> Result<TrustedKeys, Status> {
-    let config = crate::agreed_config::of_state(state).map_err(Status::failed_precondition)?;
+    let config = crate::config::agreed::of_state(state).map_err(Status::failed_precondition)?;
     let keys = trusted_keys(&config.releases());
     let keys = keys.map_err(|error| Status::failed_precondition(error.to_string()))?;
     keys.ok_or_else(|| Status::failed_precondition(NO_KEYS))

@@ -19,8 +19,8 @@ use tonic::{Code, Status};
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
 use super::overlapping_calls::{EarlierCalls, removal_subject};
-use crate::api::status::unavailable;
-use crate::clock;
+use crate::process::clock;
+use crate::raft::grpc_status::unavailable;
 
 /// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
 /// members must also have been connected for 5 s (etcd's `HealthInterval`).

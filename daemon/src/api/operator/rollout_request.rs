@@ -19,9 +19,9 @@ use muster_types::kubernetes::is_worker_unit;
 use muster_types::text::sanitize;
 use muster_types::{DurationMillis, NodeId, NodeSelector};
 
-use crate::agreed_config;
-use crate::certificate::generate_authorities;
-use crate::clock::cluster_now;
+use crate::config::agreed;
+use crate::pki::certificate::generate_authorities;
+use crate::process::clock::cluster_now;
 
 /// Defaults of the options.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -232,7 +232,7 @@ fn domains(
     if label.is_empty() {
         return Ok(Vec::new());
     }
-    let config = agreed_config::of_state(state).map_err(invalid)?;
+    let config = agreed::of_state(state).map_err(invalid)?;
     let mut numbers = BTreeMap::new();
     let mut domains = Vec::new();
     for member in nodes.iter().filter_map(|node| state.member(node)) {

@@ -18,12 +18,12 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
-use super::drain_preview;
 use super::rollout_request::{parse_start, select};
-use crate::api::status::unavailable;
-use crate::clock::cluster_now;
-use crate::rollout_observer::{RolloutObserver, relevant};
-use crate::{rollout_orders, user_check};
+use crate::process::clock::cluster_now;
+use crate::raft::grpc_status::unavailable;
+use crate::rollout::drain_preview;
+use crate::rollout::observer::{RolloutObserver, relevant};
+use crate::rollout::{orders as rollout_orders, user_check};
 
 /// Time for which the start of a rollout waits for nodes that still check its plan.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(3);

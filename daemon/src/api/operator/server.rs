@@ -19,9 +19,9 @@ use super::standard::{old_reflection, reflection, report_health};
 use super::{OperatorContext, OperatorService};
 use crate::api::denials::{self, Denials};
 use crate::api::listen::{self, Admission};
-use crate::clock::cluster_now;
-use crate::ports::OperatorPort;
+use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
+use crate::startup::ports::OperatorPort;
 
 /// Age at which a connection ends as soon as it has no call. Clients connect again, and idle ones leave
 /// their place to others.

@@ -9,8 +9,8 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tonic_reflection::server::{Builder, v1, v1alpha};
 
+use crate::process::tick::next_tick;
 use crate::raft::RaftGroup;
-use crate::tick::next_tick;
 
 /// Interval of the check for a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
-use crate::clock::cluster_now;
+use crate::process::clock::cluster_now;
 use muster_state::command::{CreateToken, RevokeToken, TokenGrant};
 use muster_state::{AuditActor, Command, TokenRecord, TokenStatus, view};
 

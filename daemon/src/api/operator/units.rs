@@ -15,7 +15,7 @@ use tonic::Status;
 use super::OperatorContext;
 use super::audit::subject_on;
 use super::context::{CallContext, not_begun, refusal_status};
-use crate::api::status::unavailable;
+use crate::raft::grpc_status::unavailable;
 
 /// Time limit for a node to do what was ordered: longer than it waits itself.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(9);

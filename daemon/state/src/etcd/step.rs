@@ -2,7 +2,7 @@
 //! promote or add. One at a time, and never at the cost of the quorum.
 //!
 //! A learner is promoted when it is healthy, has started, and the voters have a quorum with it. etcd
-//! itself refuses while the learner lags. daemon/src/controllers/etcd/membership.rs performs the
+//! itself refuses while the learner lags. daemon/src/etcd/membership.rs performs the
 //! step.
 
 use std::collections::BTreeSet;

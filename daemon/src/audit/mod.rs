@@ -1,0 +1,4 @@
+//! Controllers that record events and export the audit log.
+
+pub mod events;
+pub mod file;

@@ -1,0 +1,300 @@
+//! Makes this machine's settings as the configuration has them, and again at intervals: something else may
+//! have changed them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use muster_init::settings::{
+    ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
+};
+use muster_messages::node::{ConfigFile, FetchConfigReply};
+use muster_types::{ConfigVersion, NodeName, Role};
+use ring::digest::{SHA256, digest};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use crate::config::agreed;
+use crate::health::status::{ConfigStatus, NodeStatus, StatusWriter};
+use crate::process::clock;
+
+/// Interval at which settings are read back.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The same while another `musterd` makes them, and some differ.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Restored settings that the status keeps.
+const MAX_DRIFT: usize = 16;
+
+/// Inputs of the controller.
+#[derive(Debug)]
+pub struct SettingsController {
+    pub name: NodeName,
+    pub role: Role,
+    /// The record of the settings lies directly in it.
+    pub state_dir: PathBuf,
+    pub has_kubernetes: bool,
+    pub current: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub status: StatusWriter,
+}
+
+impl SettingsController {
+    /// Runs until `stop`.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let mut claim = None;
+        let Some(mut store) = stop.run_until_cancelled(self.open()).await else { return };
+        let mut desired = store.desired().clone();
+        let mut unreadable = None;
+        let mut last_read = None;
+        let mut status = ConfigStatus::default();
+        while !stop.is_cancelled() {
+            let current = self.current.borrow_and_update().clone();
+            // Once: the time that is left of a trial counts from its arrival.
+            if let Some(current) = current.filter(|current| last_read.as_ref() != Some(current)) {
+                // After a recovery, other files may have the same number.
+                status.digest.clear();
+                match self.desired(last_read.insert(current)) {
+                    Ok(read) => (desired, unreadable) = (read, None),
+                    Err(why) => unreadable = Some(why),
+                }
+            }
+            let now = clock::now_millis();
+            // A trial whose time is over does not begin again while the leader has yet to end it.
+            let is_connected =
+                status.version == desired.version && self.status.reader().get(is_connected);
+            let wanted = desired.clone();
+            let unclaimed = acquire(&mut claim).err();
+            let pass = tokio::task::spawn_blocking(move || {
+                let found = match unclaimed {
+                    None => store.converge(&wanted, is_connected, now),
+                    Some(why) => store.compare(wanted.in_force(is_connected, now), &why),
+                };
+                (store, found)
+            });
+            let Ok((returned, found)) = pass.await else { return };
+            store = returned;
+            if let Some(current) = last_read
+                .as_ref()
+                .filter(|_| status.version != found.version || status.digest.is_empty())
+            {
+                self.summarize(current, found.version, &mut status);
+            }
+            // The other musterd may be writing them now.
+            let interval = if claim.is_none() && !found.problems.is_empty() {
+                COMPARE_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
+            let devices = status.devices.clone();
+            let missing = tokio::task::spawn_blocking(move || agreed::missing_devices(&devices));
+            let mut others = missing.await.unwrap_or_default();
+            others.extend(unreadable.clone().map(|why| (String::new(), why)));
+            update(&mut status, found, others);
+            self.status.set_config(status.clone());
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                Ok(()) = self.current.changed() => {}
+                () = sleep(interval) => {}
+            }
+        }
+    }
+
+    /// Waits until the record can be read. Raft and etcd matter more than the settings, so the node runs meanwhile.
+    async fn open(&self) -> SettingsStore {
+        let mut logged = None;
+        loop {
+            let why =
+                match SettingsStore::open(self.state_dir.join("settings.json"), &self.state_dir) {
+                    Ok(store) => return store,
+                    Err(error) => muster_types::error::chain(&error),
+                };
+            if logged.as_ref() != Some(&why) {
+                error!(why, "this machine's settings are left as they are");
+                self.report_problem(logged.insert(why).clone());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Enters the digest and the flags of the version that is applied.
+    fn summarize(
+        &self,
+        current: &FetchConfigReply,
+        version: ConfigVersion,
+        status: &mut ConfigStatus,
+    ) {
+        let fallback = current.fallback.as_ref().filter(|fallback| fallback.version == version.0);
+        let Ok(config) =
+            agreed::of_files(fallback.map_or(&current.files, |fallback| &fallback.files))
+        else {
+            return;
+        };
+        // Readers see the digest, and could guess a short secret by it.
+        let settings = config.settings(&self.name, self.role).redacted();
+        let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());
+        status.digest = HEXLOWER.encode(&sum.as_ref()[..6]);
+        status.ineffective = agreed::ineffective(&settings, self.role, self.has_kubernetes);
+        status.flags = settings.kubernetes.flags;
+        status.devices = settings.devices;
+    }
+
+    /// Publishes a problem that concerns every setting.
+    fn report_problem(&self, why: String) {
+        let problems = BTreeMap::from([(String::new(), why)]);
+        self.status.set_config(ConfigStatus { problems, ..ConfigStatus::default() });
+    }
+
+    /// The settings of this node in a version. The error is for a version of the configuration that this
+    /// version of Muster cannot read: the settings stay as they are.
+    fn desired(&self, current: &FetchConfigReply) -> Result<DesiredSettings, String> {
+        let settings = |files: &[ConfigFile]| {
+            let config = agreed::of_files(files)?;
+            let own = config.settings(&self.name, self.role);
+            Ok::<_, String>(agreed::resources(own, self.has_kubernetes))
+        };
+        let fallback = current.fallback.as_ref().map(|fallback| {
+            let at = clock::now_millis().saturating_add(Duration::from_millis(fallback.left_ms));
+            let (version, settings) = (ConfigVersion(fallback.version), settings(&fallback.files)?);
+            Ok::<_, String>(FallbackSettings { version, settings, at })
+        });
+        let (version, settings) = (ConfigVersion(current.version), settings(&current.files)?);
+        Ok(DesiredSettings { version, settings, fallback: fallback.transpose()? })
+    }
+}
+
+/// Claims this machine's settings, unless this node has. The error is the reason why it must not write them.
+fn acquire(claim: &mut Option<MachineClaim>) -> Result<(), String> {
+    if claim.is_none() {
+        *claim = MachineClaim::acquire()
+            .map_err(|error| format!("cannot claim this machine's settings: {error}"))?;
+    }
+    claim
+        .as_ref()
+        .map(drop)
+        .ok_or_else(|| "differs, and another musterd on this machine makes its settings".to_owned())
+}
+
+fn is_connected(node: &NodeStatus) -> bool {
+    match &node.group {
+        Some(group) => group.leaderless_for().is_zero(),
+        None => node.connected,
+    }
+}
+
+/// Enters the result of a pass. Logs what is new.
+fn update(
+    status: &mut ConfigStatus,
+    found: ConvergenceOutcome,
+    other_problems: BTreeMap<String, String>,
+) {
+    let ConvergenceOutcome { version, problems, drift } = found;
+    if status.version != version {
+        info!(%version, "applied the configuration");
+    }
+    let mut all: BTreeMap<String, String> =
+        problems.into_iter().map(|(resource, why)| (resource.to_string(), why)).collect();
+    all.extend(other_problems);
+    for (resource, why) in all.iter().filter(|(path, why)| status.problems.get(*path) != Some(*why))
+    {
+        warn!(resource, why, "a setting of the configuration cannot be made");
+    }
+    let now = clock::now_millis();
+    for resource in drift {
+        warn!(%resource, "something else had changed this setting; it is restored");
+        status.drift.push_back((resource.to_string(), now));
+    }
+    let excess = status.drift.len().saturating_sub(MAX_DRIFT);
+    status.drift.drain(..excess);
+    (status.version, status.problems) = (version, all);
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_messages::node::ConfigFallback;
+
+    use super::*;
+
+    /// The bug: it was applied again until the leader ended the trial.
+    #[tokio::test(start_paused = true)]
+    async fn a_trial_that_is_over_does_not_begin_again_when_the_node_reconnects() {
+        let dir = tempfile::tempdir().unwrap();
+        let fallback = Some(ConfigFallback { version: 2, files: Vec::new(), left_ms: 0 });
+        let tried = FetchConfigReply { version: 3, files: Vec::new(), fallback };
+        let (controller, stop) = (controller(dir.path(), tried), CancellationToken::new());
+        let status = controller.status.clone();
+        let reconnect = async {
+            for connected in [false, true] {
+                status.set_connected(connected);
+                // The paused clock does not advance during a pass.
+                sleep(2 * CHECK_INTERVAL).await;
+                let applied = status.reader().get(|node| node.config.version);
+                assert_eq!(applied, ConfigVersion(2), "connected: {connected}");
+            }
+            stop.cancel();
+        };
+        tokio::join!(controller.run(stop.clone()), reconnect);
+    }
+
+    /// The bug: after one failed read, no configuration was applied until a restart.
+    #[tokio::test(start_paused = true)]
+    async fn the_settings_are_made_once_their_record_can_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = dir.path().join("settings.json");
+        std::fs::write(&record, "damaged").unwrap();
+        let current = FetchConfigReply { version: 3, ..FetchConfigReply::default() };
+        let (controller, stop) = (controller(dir.path(), current), CancellationToken::new());
+        let status = controller.status.reader();
+        let repair = async {
+            sleep(CHECK_INTERVAL / 2).await;
+            assert!(status.get(|node| !node.config.problems.is_empty()));
+            std::fs::remove_file(record).unwrap();
+            sleep(CHECK_INTERVAL).await;
+            assert!(
+                status.get(|node| node.config.problems.is_empty() && node.config.version.0 == 3)
+            );
+            stop.cancel();
+        };
+        tokio::join!(controller.run(stop.clone()), repair);
+    }
+
+    /// The bug: the status kept the digest and the flags of the version that a recovery had lost.
+    #[tokio::test(start_paused = true)]
+    async fn other_files_with_the_same_number_change_the_status() {
+        let dir = tempfile::tempdir().unwrap();
+        let labelled = |zone: &str| {
+            let text = format!("machine: {{nodeLabels: {{zone: {zone}}}}}");
+            let files = vec![ConfigFile { name: "a.yaml".to_owned(), text }];
+            Some(Arc::new(FetchConfigReply { version: 5, files, fallback: None }))
+        };
+        let (source, current) = watch::channel(labelled("a"));
+        let controller =
+            SettingsController { current, ..controller(dir.path(), FetchConfigReply::default()) };
+        let (status, stop) = (controller.status.reader(), CancellationToken::new());
+        let recover = async {
+            sleep(CHECK_INTERVAL / 2).await;
+            let before = status.get(|node| node.config.digest.clone());
+            source.send_replace(labelled("b"));
+            sleep(CHECK_INTERVAL / 2).await;
+            assert_ne!(status.get(|node| node.config.digest.clone()), before);
+            stop.cancel();
+        };
+        tokio::join!(controller.run(stop.clone()), recover);
+    }
+
+    fn controller(state_dir: &std::path::Path, current: FetchConfigReply) -> SettingsController {
+        SettingsController {
+            name: "worker-1".parse().unwrap(),
+            role: Role::Worker,
+            state_dir: state_dir.to_owned(),
+            has_kubernetes: false,
+            current: watch::channel(Some(Arc::new(current))).1,
+            status: StatusWriter::new(None, Vec::new()),
+        }
+    }
+}

@@ -1,6 +1,0 @@
-//! The configuration that all nodes agree on, on this node: learns the current version ([`source`]), makes
-//! this machine's settings ([`settings`]), and ends trials while this node leads ([`trial`]).
-
-pub mod settings;
-pub mod source;
-pub mod trial;

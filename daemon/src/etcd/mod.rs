@@ -1,0 +1,13 @@
+//! etcd on this node and in the cluster: its controllers, clients, snapshots and restore.
+
+pub(crate) mod alarms;
+pub mod clients;
+pub(crate) mod comparison;
+mod learner;
+pub mod membership;
+pub mod peers;
+pub mod restore;
+pub mod saved_snapshots;
+pub mod snapshot;
+pub mod snapshots;
+pub mod unit;

@@ -1,0 +1,257 @@
+//! Saves snapshots of this node's etcd on a schedule, passes them to the upload hook, and deletes old ones. Needs no
+//! Raft leader, and no problem of it makes the node unready.
+
+mod schedule;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_config::SnapshotSchedule;
+use muster_init::units::etcd::client::AlarmKind;
+use muster_init::units::etcd::client::snapshot::SaveError;
+use muster_state::ClusterState;
+use muster_types::backoff::Backoff;
+use muster_types::error::chain;
+use muster_types::{ConfigVersion, UnixMillis};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use self::schedule::Schedule;
+use crate::config::agreed;
+use crate::etcd::clients::EtcdClients;
+use crate::etcd::saved_snapshots::{self, SnapshotFiles};
+use crate::etcd::snapshot::{self as etcd_snapshot, MinFreeSpace, ROLLOUT_RESERVE, SnapshotError};
+use crate::health::status::{SnapshotStatus, StatusWriter};
+use crate::process::clock;
+use crate::process::clock_steps::BackoffStart;
+use crate::process::tick::next_tick;
+use crate::raft::RaftGroup;
+use crate::rollout::hooks::HookProgram;
+use crate::startup::node_paths::NodePaths;
+
+/// Name of the directory in the state directory.
+const DIRECTORY: &str = "snapshots";
+
+/// Name of the hook, next to `node.yaml`.
+const UPLOAD_HOOK: &str = "upload-snapshot";
+
+/// Leaves room for the snapshot before a rollout, for the hook's encrypted copy, and for Raft and the logs.
+const RESERVE: MinFreeSpace = MinFreeSpace { copies: ROLLOUT_RESERVE.copies + 2, bytes: 1 << 30 };
+
+/// Time limit for the hook: etcd's 8 GiB at 20 Mbit/s.
+const UPLOAD_TIMEOUT: Duration = Duration::from_hours(1);
+
+/// Interval at which the schedule is checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval at which the directory and the hook are looked at.
+const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Delay after a failure. It becomes long, because an attempt may send the whole database.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(15));
+
+/// The last failure of a step, unless it has succeeded since.
+#[derive(Debug, Default)]
+struct Retry(Option<(String, BackoffStart, Duration)>);
+
+impl Retry {
+    /// Returns the start and the length of the delay. A step of the clock ends it: the wrong time may have been
+    /// the cause.
+    fn backoff(&self) -> Option<(BackoffStart, Duration)> {
+        let (_, at, delay) = self.0.as_ref()?;
+        (!at.has_stepped(clock::now_millis())).then_some((*at, *delay))
+    }
+
+    fn is_allowed(&self) -> bool {
+        self.backoff().is_none_or(|(at, delay)| at.elapsed() >= delay)
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.0.as_ref().map(|(why, ..)| why.clone())
+    }
+
+    fn record(&mut self, result: Result<(), String>) {
+        let delay = self.backoff().map_or(RETRY.first, |(_, delay)| RETRY.after(delay));
+        self.0 = result.err().map(|reason| {
+            warn!(reason, "a scheduled snapshot has failed; retrying");
+            (reason, BackoffStart::new(clock::now_millis()), delay)
+        });
+    }
+}
+
+/// State of the controller.
+#[derive(Debug)]
+pub struct SnapshotController {
+    group: RaftGroup,
+    paths: Arc<NodePaths>,
+    status: StatusWriter,
+    etcd: EtcdClients,
+    /// The last settings that this version could read. Without any, nothing is saved or deleted.
+    settings: Option<SnapshotSchedule>,
+    files: SnapshotFiles,
+    saving: Retry,
+    uploading: Retry,
+    /// At most one task. A slow store delays no snapshot.
+    upload: JoinSet<Result<(), String>>,
+}
+
+impl SnapshotController {
+    pub fn new(group: RaftGroup, paths: Arc<NodePaths>, status: StatusWriter) -> Self {
+        Self {
+            group,
+            paths,
+            status,
+            etcd: EtcdClients::default(),
+            settings: None,
+            files: SnapshotFiles::default(),
+            saving: Retry::default(),
+            uploading: Retry::default(),
+            upload: JoinSet::new(),
+        }
+    }
+
+    /// Runs until `stop`.
+    pub async fn run(mut self, stop: CancellationToken) {
+        stop.run_until_cancelled(Box::pin(self.run_passes())).await;
+    }
+
+    async fn run_passes(&mut self) {
+        let (mut version, mut last_pass) = (ConfigVersion::NONE, Instant::now());
+        // A node that never finds a majority again lists them too.
+        let problem = self.prune().await.err();
+        self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
+        loop {
+            next_tick(POLL_INTERVAL).await;
+            // Until then the configuration may be an earlier one, with a lower `keep`.
+            let state = self.group.state();
+            if state.index() < self.group.index_at_start() {
+                continue;
+            }
+            let is_new = std::mem::replace(&mut version, state.config_version()) != version;
+            if is_new {
+                self.settings = agreed::of_state(&state)
+                    .ok()
+                    .map(|config| config.snapshots())
+                    .or(self.settings);
+                (self.saving, self.uploading) = Default::default();
+            }
+            let uploaded = self.upload.try_join_next();
+            let must_pass = is_new || uploaded.is_some() || last_pass.elapsed() >= RESYNC_INTERVAL;
+            if let Some(result) = uploaded {
+                self.uploading.record(result.map_err(|error| error.to_string()).flatten());
+            }
+            if self.saving.is_allowed() && (must_pass || self.is_due(&state)) {
+                let result = self.pass(&state).await;
+                self.saving.record(result);
+                last_pass = Instant::now();
+            } else if must_pass {
+                self.prune().await.ok();
+            }
+            self.start_upload();
+            let problem = self.saving.problem().or_else(|| self.uploading.problem());
+            let problem = problem.or_else(|| self.files.problem.clone());
+            self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
+        }
+    }
+
+    fn is_due(&self, state: &ClusterState) -> bool {
+        let last = self.files.saved.last().map(|last| last.time);
+        self.schedule(state).is_some_and(|schedule| schedule.is_due(last, clock::now_millis()))
+    }
+
+    /// `None` while this node takes no snapshots.
+    fn schedule(&self, state: &ClusterState) -> Option<Schedule> {
+        let nodes = state.control_plane_ids();
+        Some(Schedule {
+            founded_at: state.birth()?.founded_at,
+            interval: self.settings?.interval?,
+            rank: (nodes.iter().position(|node| *node == self.group.me())?, nodes.len()),
+        })
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.paths.state_dir.join(DIRECTORY)
+    }
+
+    async fn pass(&mut self, state: &ClusterState) -> Result<(), String> {
+        self.prune().await?;
+        if self.settings.is_none() {
+            return Err("cannot read the schedule; see `musterctl config status`".to_owned());
+        }
+        if self.is_due(state) {
+            let saved = self.save(state, clock::now_millis()).await;
+            saved.map_err(|error| format!("cannot save a snapshot: {}", chain(&error)))?;
+            self.prune().await?;
+        }
+        Ok(())
+    }
+
+    async fn prune(&mut self) -> Result<(), String> {
+        let active = self.settings.filter(|settings| settings.interval.is_some());
+        let (directory, keep) =
+            (self.directory(), active.map_or(usize::MAX, |settings| settings.keep));
+        let pruned = spawn_blocking(move || saved_snapshots::prune(&directory, keep)).await;
+        self.files = pruned.map_err(std::io::Error::other).flatten().map_err(|error| {
+            format!("cannot list or prune {}: {error}", self.directory().display())
+        })?;
+        Ok(())
+    }
+
+    async fn save(&mut self, state: &ClusterState, now: UnixMillis) -> Result<(), SnapshotError> {
+        let member = self.etcd.member(state, &self.group.me(), clock::now())?;
+        // The data of a member that has no majority, or differs from it, must not displace the earlier snapshots.
+        member.get(b"health").await?;
+        if member.alarms().await?.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            return Err(SnapshotError::Corrupt);
+        }
+        let directory = self.directory();
+        muster_files::create_private_directory(&directory).map_err(SaveError::from)?;
+        let path = saved_snapshots::next_path(&directory, self.files.saved.last(), now);
+        let bytes = etcd_snapshot::save(&member, &path, RESERVE).await?.size;
+        info!(path = %path.display(), bytes, "saved a snapshot of etcd");
+        Ok(())
+    }
+
+    /// Passes the newest snapshot to the hook, if there is one.
+    fn start_upload(&mut self) {
+        let directory = self.paths.config_dir.clone();
+        let newest = self.files.saved.last().filter(|newest| {
+            !newest.is_uploaded && directory.join(UPLOAD_HOOK).symlink_metadata().is_ok()
+        });
+        let Some(newest) = newest.cloned() else {
+            self.uploading = Retry::default();
+            return;
+        };
+        if !self.upload.is_empty() || !self.uploading.is_allowed() {
+            return;
+        }
+        let node = self.group.state().name_or_id(&self.group.me());
+        self.upload.spawn(async move {
+            let (hook, path) =
+                (HookProgram::find(&directory, UPLOAD_HOOK)?, newest.path.display().to_string());
+            hook.run(&[&path, &node], UPLOAD_TIMEOUT).await.map_err(|error| error.to_string())?;
+            info!(path, "uploaded a snapshot of etcd");
+            newest.mark_uploaded().map_err(|error| chain(&error))
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the next attempt came up to 15 minutes after the clock was right.
+    #[tokio::test(start_paused = true)]
+    async fn a_step_of_the_clock_ends_the_backoff_of_snapshots() {
+        let wrong = BackoffStart::new(UnixMillis::default());
+        let mut retry = Retry(Some((String::new(), wrong, Duration::from_mins(15))));
+        assert!(retry.is_allowed());
+        retry.record(Err("etcd is starting".to_owned()));
+        assert!(!retry.is_allowed());
+        tokio::time::advance(RETRY.first).await;
+        assert!(retry.is_allowed());
+    }
+}

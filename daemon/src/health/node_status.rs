@@ -1,0 +1,328 @@
+//! This node's status as a message: readiness, units, certificates. Operators read it through a
+//! control-plane node; greetings include what the node waits for. Owns no status: see
+//! [`crate::health::status`].
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use muster_init::units::{UnitName, UnitPhase, UnitStatus};
+use muster_messages::operator as wire;
+use muster_pki::CertificateDer;
+use muster_pki::authority::AuthorityKind;
+use muster_pki::inspect::describe;
+use muster_pki::leaf::{ETCD_RENEWAL_AGE, LeafCertificate};
+use muster_release::Digest;
+use muster_state::view::authority_kind;
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
+use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::port_probes::PortProber;
+use crate::health::status::readiness::{RaftReadiness, ReadinessInputs, unit_reason, waiting_for};
+use crate::health::status::{
+    ConfigStatus, NodeStatus, OtherClusterContact, PublishedUnit, ReleaseStatus, SnapshotStatus,
+    StatusReader, UnitCertificate,
+};
+use crate::membership::instances::CallerInstances;
+use crate::process::clock;
+use crate::process::version::VERSION;
+
+/// Provides this node's status.
+#[derive(Debug)]
+pub struct NodeStatusProvider {
+    /// This node's name.
+    pub name: NodeName,
+    /// This node's role.
+    pub role: Role,
+    /// Status that the node's tasks write.
+    pub status: StatusReader,
+    /// Current credentials and directory.
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
+    /// QUIC endpoint, for probes of other nodes.
+    pub endpoint: Endpoint,
+    /// Instances of members that called this node.
+    pub instances: CallerInstances,
+}
+
+impl NodeStatusProvider {
+    /// Returns the reply to `NodeStatus`. Probes the others' ports if the request asks for it.
+    pub async fn answer(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
+        let mut reply = self.reply();
+        if request.probe_ports {
+            reply.port_probes = self.port_prober().probe_all().await;
+        }
+        reply
+    }
+
+    /// Returns the one thing that this node waits for; `None` if it is ready.
+    pub fn waiting_for(&self) -> Option<String> {
+        waiting_for(&self.readiness_inputs())
+    }
+
+    fn port_prober(&self) -> PortProber {
+        PortProber {
+            me: self.name.clone(),
+            endpoint: self.endpoint.clone(),
+            trust: Arc::clone(&self.trust.borrow()),
+            state: self.status.group().map(|group| group.state()),
+        }
+    }
+
+    fn readiness_inputs(&self) -> ReadinessInputs {
+        let node = self.status.get(NodeStatus::clone);
+        let raft = node.group.as_ref().map(RaftReadiness::of);
+        let has_certificate = self.trust.borrow().credentials.is_some();
+        ReadinessInputs { role: self.role, node, has_certificate, raft }
+    }
+
+    fn reply(&self) -> wire::NodeStatusReply {
+        let inputs = self.readiness_inputs();
+        let waiting_for = waiting_for(&inputs);
+        let now = Instant::now().into_std();
+        let other_clusters = inputs.node.other_clusters.recent(now);
+        let other_clusters = other_clusters.map(|(id, last)| other_cluster(*id, last)).collect();
+        let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
+        let NodeStatus {
+            units,
+            operator_leaf,
+            mut config,
+            releases,
+            kubernetes,
+            group,
+            snapshots,
+            etcd_rejection,
+            ..
+        } = inputs.node;
+        config.problems.extend(kubernetes.manifests);
+        let is_outdated = |(unit, flags): &(UnitName, _)| {
+            !config.digest.is_empty()
+                && config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
+        };
+        let outdated = kubernetes
+            .started_flags
+            .into_iter()
+            .filter(is_outdated)
+            .map(|(unit, _)| unit.to_string())
+            .collect();
+        wire::NodeStatusReply {
+            applied_index: group.map_or(0, |group| group.state().index().0),
+            resources: None,
+            boot: None,
+            machine_warnings: Vec::new(),
+            name: self.name.to_string(),
+            ready: waiting_for.is_none(),
+            waiting_for: waiting_for.unwrap_or_default(),
+            unreachable: String::new(),
+            version: VERSION.to_owned(),
+            units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
+            clock_ms: clock::now_millis().as_millis(),
+            clock_offset_ms: 0,
+            leaves: self.leaves(operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
+            other_clusters,
+            port_probes: Vec::new(),
+            copied_identities: copied,
+            config: Some(config_message(self.name.to_string(), config, outdated)),
+            releases: releases.into_iter().map(release_message).collect(),
+            snapshots: snapshots.map(snapshots_message),
+            etcd_rejection: etcd_rejection.unwrap_or_default(),
+        }
+    }
+
+    fn leaves(
+        &self,
+        operator_api: Option<CertificateDer<'static>>,
+        of_units: impl Iterator<Item = UnitCertificate>,
+    ) -> Vec<wire::Leaf> {
+        let credentials = self.trust.borrow().credentials.clone();
+        let node = credentials.and_then(|credentials| credentials.chain().first().cloned());
+        let own = [("node", node), ("operator-api", operator_api)].into_iter();
+        let own = own.filter_map(|(name, certificate)| {
+            Some(UnitCertificate {
+                name,
+                authority: AuthorityKind::Machine,
+                certificate: certificate?,
+            })
+        });
+        own.chain(of_units).filter_map(leaf_message).collect()
+    }
+}
+
+fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedIdentity {
+    let addresses = machines.iter().map(ToString::to_string).collect();
+    wire::CopiedIdentity { node: node.to_vec(), addresses }
+}
+
+fn release_message((release, status): (Digest, ReleaseStatus)) -> wire::NodeRelease {
+    let ReleaseStatus { held, problem, .. } = status;
+    wire::NodeRelease { release: release.as_bytes().to_vec(), held, problem }
+}
+
+fn snapshots_message(status: SnapshotStatus) -> wire::SavedSnapshots {
+    let saved = status.files.saved.into_iter().map(|saved| wire::SavedSnapshot {
+        path: saved.path.display().to_string(),
+        time_ms: saved.time.as_millis(),
+        bytes: saved.bytes,
+        uploaded: saved.is_uploaded,
+    });
+    wire::SavedSnapshots {
+        saved: saved.collect(),
+        problem: status.problem.unwrap_or_default(),
+        last_upload_ms: status.files.last_upload.map(UnixMillis::as_millis),
+    }
+}
+
+fn config_message(
+    node: String,
+    mut status: ConfigStatus,
+    outdated_units: Vec<String>,
+) -> wire::NodeConfigStatus {
+    status.problems.append(&mut status.ineffective);
+    for unit in &outdated_units {
+        status.problems.insert(
+            unit.clone(),
+            "runs with earlier flags until `musterctl config rollout`".to_owned(),
+        );
+    }
+    let problem = |(path, message)| wire::ConfigProblem { path, message };
+    let drift =
+        |(path, time): (_, UnixMillis)| wire::ConfigDrift { path, time_ms: time.as_millis() };
+    wire::NodeConfigStatus {
+        node,
+        version: status.version.0,
+        digest: status.digest,
+        outdated_units,
+        problems: status.problems.into_iter().map(problem).collect(),
+        drift: status.drift.into_iter().map(drift).collect(),
+        unreachable: String::new(),
+    }
+}
+
+fn other_cluster(cluster: Option<ClusterId>, last: &OtherClusterContact) -> wire::OtherCluster {
+    let OtherClusterContact { node, address, .. } = last;
+    wire::OtherCluster {
+        cluster_id: cluster.map(ClusterId::to_vec).unwrap_or_default(),
+        node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
+        address: address.to_string(),
+    }
+}
+
+pub(crate) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
+    let last_exit = status.last_exit.map(|exit| match &status.last_error {
+        _ if status.is_exit_planned => format!("planned ({exit})"),
+        Some(words) => format!("{exit}: {words}"),
+        None => exit.to_string(),
+    });
+    wire::Unit {
+        name: name.to_string(),
+        phase: unit_phase(status.phase).into(),
+        pid: status.pid.unwrap_or_default(),
+        restarts: u32::try_from(status.unplanned_restarts).unwrap_or(u32::MAX),
+        last_exit: last_exit.unwrap_or_default(),
+        ..wire::Unit::default()
+    }
+}
+
+/// Returns the message of a unit, with the condition that it waits for.
+pub(crate) fn unit_with_reason(name: UnitName, unit: &PublishedUnit) -> wire::Unit {
+    let waiting_for = unit_reason(name, unit).unwrap_or_default();
+    wire::Unit { waiting_for, ..unit_message(name, &unit.status) }
+}
+
+const fn unit_phase(phase: UnitPhase) -> wire::unit::Phase {
+    match phase {
+        UnitPhase::Stopped => wire::unit::Phase::Stopped,
+        UnitPhase::Starting => wire::unit::Phase::Starting,
+        UnitPhase::Running => wire::unit::Phase::Running,
+        UnitPhase::BackingOff => wire::unit::Phase::BackingOff,
+        UnitPhase::Stopping => wire::unit::Phase::Stopping,
+        UnitPhase::Lost => wire::unit::Phase::Lost,
+        UnitPhase::Refused => wire::unit::Phase::Refused,
+    }
+}
+
+fn leaf_message(unit_leaf: UnitCertificate) -> Option<wire::Leaf> {
+    let UnitCertificate { name, authority, certificate } = unit_leaf;
+    let described = describe(&certificate).ok()?;
+    let leaf = LeafCertificate::from_chain(vec![certificate]).ok()?;
+    let ms = |time| UnixMillis::from(time).as_millis();
+    let renew_at = match authority {
+        AuthorityKind::Etcd => leaf.renew_at().min(leaf.issued_at() + ETCD_RENEWAL_AGE),
+        _ => leaf.renew_at(),
+    };
+    Some(wire::Leaf {
+        name: name.to_owned(),
+        authority: authority_kind(authority).into(),
+        subject: described.subject,
+        alternative_names: described.alternative_names,
+        not_before_ms: ms(leaf.not_before),
+        not_after_ms: ms(leaf.not_after),
+        renew_at_ms: ms(renew_at),
+        fingerprint: described.fingerprint,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_init::supervisor::ProcessExit;
+    use muster_pki::identity::IdentityKey;
+    use muster_transport::endpoint::EndpointOptions;
+
+    use super::*;
+    use crate::health::status::StatusWriter;
+
+    #[tokio::test]
+    async fn a_registered_unit_is_listed_without_another_line() {
+        let status = StatusWriter::new(None, Vec::new());
+        let (_sender, trust) = watch::channel(Arc::default());
+        let (endpoint, _task) = Endpoint::bind(EndpointOptions {
+            address: "127.0.0.1:0".parse().unwrap(),
+            identity: Arc::new(IdentityKey::generate()),
+            trust: trust.clone(),
+        })
+        .unwrap();
+        let provider = NodeStatusProvider {
+            name: "worker-1".parse().unwrap(),
+            role: Role::Worker,
+            status: status.reader(),
+            trust,
+            endpoint,
+            instances: CallerInstances::default(),
+        };
+        assert_eq!(provider.reply().units, []);
+        let _kubelet = status.register_unit(UnitName::new("kubelet"));
+        let units = provider.reply().units;
+        let listed: Vec<_> =
+            units.iter().map(|unit| (unit.name.as_str(), unit.phase().word())).collect();
+        assert_eq!(listed, [("kubelet", "stopped".to_owned())]);
+    }
+
+    #[test]
+    fn every_phase_of_a_unit_has_a_value_with_its_word() {
+        use UnitPhase::{BackingOff, Lost, Refused, Running, Starting, Stopped, Stopping};
+        let phases = [Stopped, Starting, Running, BackingOff, Stopping, Lost, Refused];
+        let words = phases.map(|phase| unit_phase(phase).word()).join(" ");
+        assert_eq!(words, "stopped starting running backing-off stopping lost refused");
+    }
+
+    /// The bug: it was counted like a crash, and the last line of the log was shown as its cause.
+    #[test]
+    fn a_planned_restart_is_not_shown_as_a_crash() {
+        let shown = |unplanned_restarts, is_exit_planned| {
+            let status = UnitStatus {
+                restarts: 1,
+                unplanned_restarts,
+                last_exit: Some(ProcessExit::Signal(9)),
+                is_exit_planned,
+                last_error: Some("a line".to_owned()),
+                ..UnitStatus::STOPPED
+            };
+            let published = PublishedUnit { status, ..PublishedUnit::STOPPED };
+            let unit = unit_with_reason(UnitName::new("kubelet"), &published);
+            assert_eq!(unit.waiting_for.contains("a line"), !is_exit_planned);
+            (unit.restarts, unit.last_exit)
+        };
+        assert_eq!(shown(0, true), (0, format!("planned ({})", ProcessExit::Signal(9))));
+        assert_eq!(shown(1, false), (1, format!("{}: a line", ProcessExit::Signal(9))));
+    }
+}

@@ -1,0 +1,71 @@
+//! The restart of an API server for its loopback certificate. The process creates that at its start, and never renews
+//! it. Older versions make it valid for a year, and then admit no pod
+//! (<https://github.com/kubernetes/kubernetes/issues/86552>).
+
+use std::time::{Duration, SystemTime};
+
+use muster_kubernetes::units::SupervisedUnit;
+use tokio::time::sleep;
+use tracing::info;
+
+use crate::health::status::StatusReader;
+use crate::process::clock;
+
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// Age at which the first control-plane node restarts its API server. Each further one follows a day later.
+const MAX_AGE: Duration = DAY.saturating_mul(330);
+
+/// Time before its start from which the certificate is valid (client-go, `GenerateSelfSignedCertKey`).
+const BACKDATE: Duration = Duration::from_hours(1);
+
+/// Delay of a restart for each control-plane node before this one. All clocks may have gone back together.
+const STAGGER: Duration = Duration::from_mins(2);
+
+/// Runs until it is dropped, or the supervisor has ended.
+pub(super) async fn run(server: &SupervisedUnit, status: &StatusReader) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Some((started, group)) = server.running_since().zip(status.group()) else { continue };
+        let rank = group.state().control_plane_ids().range(..group.me()).count();
+        if is_due(started, rank, clock::now()) {
+            sleep(STAGGER * u32::try_from(rank).unwrap_or_default()).await;
+            if !server.running_since().is_some_and(|started| is_due(started, rank, clock::now())) {
+                continue;
+            }
+            info!("restarting the API server to renew its loopback certificate");
+            if server.supervisor.restart().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// `rank`: the number of control-plane nodes before this one.
+fn is_due(started: SystemTime, rank: usize, now: SystemTime) -> bool {
+    let delay = DAY * u32::try_from(rank % 30).unwrap_or_default();
+    now >= started + MAX_AGE + delay || now + BACKDATE < started
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_servers_that_started_together_restart_on_different_days_within_a_year() {
+        let started = SystemTime::UNIX_EPOCH;
+        let first_day = |rank| (0..365).find(|day| is_due(started, rank, started + DAY * *day));
+        assert_eq!([0, 1, 6, 59].map(first_day), [330, 331, 336, 359].map(Some));
+    }
+
+    #[test]
+    fn an_api_server_that_started_while_the_clock_was_hours_ahead_restarts() {
+        let now = SystemTime::UNIX_EPOCH;
+        assert_eq!(
+            [1, 2].map(|hours| is_due(now + Duration::from_hours(hours), 0, now)),
+            [false, true]
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! The restart of a kubelet that does not reload its server certificate. The node asks for a rollout. If none comes
+//! in time, it restarts kubelet by itself, which needs no other node.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use muster_kubernetes::units::SupervisedUnit;
+use muster_messages::node::RequestSlotRequest;
+use muster_pki::leaf::LeafCertificate;
+use muster_types::text::sanitize;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::machine::calls::NodeCalls;
+use crate::process::clock;
+use crate::process::clock_steps::{BackoffStart, POLL_INTERVAL};
+use crate::rollout::slot_request;
+
+/// Interval between two checks. It doubles with each request, up to the second value: 10,000 nodes may wait.
+const INTERVAL: Duration = Duration::from_secs(5);
+const MAX_INTERVAL: Duration = Duration::from_mins(10);
+
+/// Time limit for a request. One that hangs must not hold back the restart without a rollout.
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Runs until it is dropped, or the supervisor has ended.
+pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<NodeCalls>) {
+    let mut interval = INTERVAL;
+    let mut last_check = BackoffStart::new(clock::now_millis());
+    loop {
+        interval = pause(interval, last_check).await;
+        last_check = BackoffStart::new(clock::now_millis());
+        let Some(served) = kubelet.outdated_certificate() else {
+            interval = INTERVAL;
+            continue;
+        };
+        interval = MAX_INTERVAL.min(interval * 2);
+        if LeafCertificate::from_chain(vec![served]).is_ok_and(|leaf| can_wait(&leaf, clock::now()))
+        {
+            let request = RequestSlotRequest { is_done: true, restarts_kubelet: true };
+            let reason = match timeout(REQUEST_TIMEOUT, slot_request::send(own, request)).await {
+                Ok(answer) => answer.map_or_else(|why| why, |reply| reply.reason),
+                Err(_) => "the control plane does not answer".to_owned(),
+            };
+            if !reason.is_empty() {
+                info!(
+                    reason = sanitize(&reason),
+                    "the restart of kubelet for its certificate waits"
+                );
+            }
+        } else {
+            warn!("restarting kubelet without a rollout: its certificate cannot wait");
+            if kubelet.supervisor.restart().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Waits for `interval`, and returns it. If the clock was set, the served certificate may no longer be valid: then
+/// the wait ends early, and the result is a short interval.
+async fn pause(interval: Duration, last_check: BackoffStart) -> Duration {
+    let mut left = interval;
+    while !left.is_zero() {
+        sleep(left.min(POLL_INTERVAL)).await;
+        if last_check.has_stepped(clock::now_millis()) {
+            return interval.min(POLL_INTERVAL);
+        }
+        left = left.saturating_sub(POLL_INTERVAL);
+    }
+    interval
+}
+
+/// Returns true if the certificate that kubelet serves is valid, and has more than a quarter of its lifetime left.
+/// Its successor comes after half of it. So a rollout has at least ten days.
+fn can_wait(served: &LeafCertificate, now: SystemTime) -> bool {
+    let lifetime = served.not_after.duration_since(served.issued_at()).unwrap_or_default();
+    served.not_before <= now && now + lifetime / 4 < served.not_after
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_pki::leaf::BACKDATE;
+    use muster_types::UnixMillis;
+
+    use super::*;
+
+    #[test]
+    fn without_a_rollout_kubelet_restarts_long_before_its_certificate_expires() {
+        let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_hours(24 * (100 + number));
+        let served = LeafCertificate {
+            chain: Vec::new(),
+            not_before: day(0) - BACKDATE,
+            not_after: day(40),
+        };
+        assert_eq!(served.renew_at(), day(20));
+        let waits = [20, 29, 30, 41].map(|number| can_wait(&served, day(number)));
+        assert_eq!(waits, [true, true, false, false]);
+        assert!(!can_wait(&served, SystemTime::UNIX_EPOCH), "a clock that was ahead has issued it");
+    }
+
+    /// The bug: kubelet served a certificate that was not valid for up to ten minutes.
+    #[tokio::test(start_paused = true)]
+    async fn kubelet_is_checked_twice_within_a_minute_of_the_right_time() {
+        let wrong = BackoffStart::new(UnixMillis::default());
+        let next = pause(MAX_INTERVAL, wrong).await * 2;
+        assert!(wrong.elapsed() + next < Duration::from_mins(1));
+    }
+}

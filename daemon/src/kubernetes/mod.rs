@@ -1,0 +1,369 @@
+//! Kubernetes on this node: waits until the machine and the cluster are ready for it, then runs its units and
+//! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
+
+mod api_server_restart;
+mod images;
+mod kubelet_restart;
+pub mod manifest_files;
+mod manifests;
+mod network;
+mod nodes;
+mod secondary_address;
+mod source;
+mod unit;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use muster_config::KubernetesConfig;
+use muster_gossip::LivenessView;
+use muster_kubernetes::api::nodes::KubernetesNode;
+use muster_kubernetes::api::watch::WatchCache;
+use muster_kubernetes::api::{self, KubernetesApiClient};
+use muster_kubernetes::balancer::ApiServerBalancer;
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::runtime::ContainerRuntime;
+use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceiver};
+use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
+use muster_kubernetes::{last_network, preflight, removal};
+use muster_messages::node::FetchConfigReply;
+use muster_types::error::chain;
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
+use muster_types::{ClusterId, NodeId};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, warn};
+
+use self::images::ImageImporter;
+use self::source::SpecSource;
+use self::unit::UnitController;
+use crate::health::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusWriter};
+use crate::machine::calls::NodeCalls;
+use crate::pki::kubernetes_keys::NodeKeys;
+use crate::process::tasks::CriticalTasks;
+use crate::rollout::disruptions::kubernetes::select_programs;
+
+/// Delay before the second attempt to start. It grows by half each time, up to the second value.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Interval at which the spec is computed.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub struct KubernetesController {
+    pub me: NodeId,
+    pub cluster: ClusterId,
+    pub file: KubernetesConfig,
+    /// Directory of images and logs.
+    pub state_dir: PathBuf,
+    pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub liveness: watch::Receiver<LivenessView>,
+    pub node_calls: Arc<NodeCalls>,
+    pub status: StatusWriter,
+}
+
+/// The inputs that units and controllers share.
+struct Shared {
+    host: KubernetesHost,
+    specs: SpecReceiver,
+    keys: watch::Receiver<Option<NodeKeys>>,
+    balancer: ApiServerBalancer,
+    nodes: WatchCache<KubernetesNode>,
+}
+
+/// Handles of the running API endpoint and DNS.
+struct PodServices {
+    specs: watch::Sender<Arc<NodeSpec>>,
+    balancer: ApiServerBalancer,
+}
+
+impl KubernetesController {
+    /// Runs until `stop`. Returns when the units have ended. Pods keep running, unless the node was removed.
+    pub async fn run(self, stop: CancellationToken) {
+        let node = Arc::clone(&self.node_calls.status);
+        let (file, config) = (self.file.clone(), self.config.clone());
+        let mut source = SpecSource::new(self.me, node, file, config, self.state_dir.clone());
+        // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
+        let (mut supervisors, mut controllers) =
+            (CriticalTasks::default(), CriticalTasks::default());
+        let waiting = Box::pin(self.wait_until_prepared(&mut source, &mut controllers));
+        let prepared = stop.run_until_cancelled(waiting).await;
+        let Some((host, PodServices { specs: sender, balancer })) = prepared else {
+            // A removed node gets no certificates, but the pods of an earlier process may still run.
+            if let Some(spec) = self.spec_without_keys() {
+                self.clean_up_if_removed(&self.inspect_host(), &spec).await;
+            }
+            return;
+        };
+        let (specs, keys) = (sender.subscribe(), source.keys.subscribe());
+        let shared = Shared { host, specs, keys, balancer, nodes: WatchCache::default() };
+        self.record_network(&shared.specs).await;
+        controllers.spawn("kubernetes-spec", follow_spec(source, sender, self.status.clone()));
+        self.start_controllers(&shared, &mut controllers);
+        self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
+        let runtime = shared
+            .host
+            .runs(CONTAINERD)
+            .then(|| self.start_runtime(&shared.host, &mut controllers));
+        self.status.set_kubernetes_specs(shared.specs.clone());
+        self.status.set_kubernetes_waiting(BuiltinKubernetesService::Start, None);
+        match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
+            Some((name, panicked)) if !stop.is_cancelled() => error!(name, panicked, "task exited"),
+            _ => supervisors.drain().await,
+        }
+        drop(controllers);
+        if let Some(runtime) = runtime
+            && let Err(error) = runtime.debug.kill_all().await
+        {
+            error!(error = chain(&error), "a debug container keeps running until the next start");
+        }
+        let spec = Arc::clone(&shared.specs.borrow());
+        self.clean_up_if_removed(&shared.host, &spec).await;
+    }
+
+    async fn clean_up_if_removed(&self, host: &KubernetesHost, spec: &NodeSpec) {
+        if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
+            for error in removal::clean_up(host, spec).await {
+                error!(error = chain(&error), "Kubernetes is not cleaned up; reboot this machine");
+            }
+        }
+    }
+
+    fn inspect_host(&self) -> KubernetesHost {
+        KubernetesHost::inspect(&self.file.binaries, &self.state_dir)
+            .with_cri_socket(self.file.cri_socket.clone())
+    }
+
+    /// Starts the API endpoint and DNS in `tasks`. A node that has run Kubernetes does so first: its pods may still run.
+    async fn wait_until_prepared(
+        &self,
+        source: &mut SpecSource,
+        tasks: &mut CriticalTasks,
+    ) -> (KubernetesHost, PodServices) {
+        // `prepare` reports a port that is in use.
+        let mut early = self.spec_without_keys().and_then(|spec| self.serve_pods(spec, tasks).ok());
+        let mut delay = FIRST_RETRY_DELAY;
+        // It shortens one delay only: an attempt may change the state itself.
+        let mut inputs = source.first_inputs().fuse();
+        loop {
+            let checked = self.prepare(source, early.is_some()).await;
+            let outcome = checked.and_then(|(host, spec)| match early.take() {
+                Some(services) => {
+                    services.specs.send_replace(Arc::new(spec));
+                    Ok((host, services))
+                }
+                None => self.serve_pods(spec, tasks).map(|services| (host, services)),
+            });
+            match outcome {
+                Ok(prepared) => return prepared,
+                Err(why) => self.status.set_kubernetes_waiting(
+                    BuiltinKubernetesService::Start,
+                    Some(&format!("Kubernetes to start: {why}")),
+                ),
+            }
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = &mut inputs => {}
+            }
+            delay = (delay + delay / 2).min(RETRY_DELAY);
+        }
+    }
+
+    /// Returns `None` on a node that has not run Kubernetes.
+    fn spec_without_keys(&self) -> Option<NodeSpec> {
+        let address = self.status.reader().get(|node| node.local_address);
+        Some(NodeSpec {
+            name: self.node_calls.status.name.clone(),
+            role: self.node_calls.status.role,
+            address: address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+            secondary_address: None,
+            network: last_network::read(&self.state_dir)?,
+            is_tainted: false,
+            flags: BTreeMap::new(),
+            keys: KubernetesKeyFiles::default(),
+        })
+    }
+
+    async fn record_network(&self, specs: &SpecReceiver) {
+        let (dir, spec) = (self.state_dir.clone(), Arc::clone(&specs.borrow()));
+        let written = spawn_blocking(move || last_network::write(&dir, &spec.network)).await;
+        if let Ok(Err(error)) = written {
+            warn!(error = chain(&error), "cannot record the networks of Kubernetes");
+        }
+    }
+
+    /// Starts the API endpoint and DNS. Neither needs keys.
+    fn serve_pods(&self, spec: NodeSpec, tasks: &mut CriticalTasks) -> Result<PodServices, String> {
+        let listener = ApiServerBalancer::listen().map_err(|error| error.to_string())?;
+        let has_dns = spec.network.has_dns;
+        let (sender, specs) = watch::channel(Arc::new(spec));
+        let (balancer, trust) =
+            (ApiServerBalancer::new(&specs), self.node_calls.status.trust.clone());
+        tasks.spawn("api-endpoint", balancer.clone().serve(listener));
+        let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
+        tasks.spawn("api-servers", follow);
+        if has_dns {
+            tasks.spawn("dns", network::serve_dns(specs, self.cluster, self.status.clone()));
+        }
+        Ok(PodServices { specs: sender, balancer })
+    }
+
+    async fn prepare(
+        &self,
+        source: &mut SpecSource,
+        is_listening: bool,
+    ) -> Result<(KubernetesHost, NodeSpec), String> {
+        let (host, role) = (self.inspect_host(), self.node_calls.status.role);
+        select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
+        // The machine is checked while the cluster is not ready, too: its administrator learns of everything at once.
+        let spec = source.current().await;
+        let (network, address) = match &spec {
+            Ok(spec) => (&spec.network, Some(spec.address)),
+            Err(_) => (&self.file.network, self.status.reader().get(|node| node.local_address)),
+        };
+        let mut problems = match address {
+            Some(address) => preflight::problems(&host, role, network, address).await,
+            None => Vec::new(),
+        };
+        problems.extend(if is_listening {
+            preflight::unit_port_problems(role, network)
+        } else {
+            preflight::port_problems(role, network)
+        });
+        if let Some(address) = address.filter(|_| !problems.is_empty()) {
+            problems.extend(preflight::lesser_problems(&host, network, address).await);
+            if !is_listening {
+                problems.extend(muster_kubernetes::dns::port_problem(network));
+            }
+        }
+        if let Some(why) = spec.as_ref().err().filter(|why| !problems.contains(why)) {
+            problems.insert(0, why.clone());
+        }
+        if !problems.is_empty() {
+            return Err(problems.join("; "));
+        }
+        Ok((host, spec?))
+    }
+
+    /// Starts the care of the images and debug containers of Muster's own containerd.
+    fn start_runtime(
+        &self,
+        host: &KubernetesHost,
+        tasks: &mut CriticalTasks,
+    ) -> Arc<ContainerRuntime> {
+        let runtime = Arc::new(ContainerRuntime::new(host));
+        self.status.set_container_runtime(Arc::clone(&runtime));
+        let cleaned = Arc::clone(&runtime);
+        tasks.spawn("runtime", async move { cleaned.clean_up().await });
+        let importer = ImageImporter {
+            images: Arc::clone(&runtime.images),
+            binaries: self.file.binaries.clone(),
+            releases: self.node_calls.releases.clone(),
+            status: self.status.reader(),
+        };
+        tasks.spawn("images", importer.run());
+        runtime
+    }
+
+    fn start_controllers(&self, shared: &Shared, tasks: &mut CriticalTasks) {
+        let Shared { host, specs, nodes, .. } = shared;
+        let (trust, status) = (&self.node_calls.status.trust, &self.status);
+        let has_bridge = specs.borrow().network.has_bridge;
+        // A kubelet may read only its own Node.
+        let (client, cache) =
+            (KubernetesApiClient::local(specs, KeyFile::ProxyClient), nodes.clone());
+        tasks.spawn("node-watch", async move { api::watch::run(client, &cache).await });
+        if has_bridge {
+            tasks.spawn(
+                "pod-network",
+                network::keep_pod_network(
+                    host.clone(),
+                    specs.clone(),
+                    nodes.clone(),
+                    trust.clone(),
+                    status.clone(),
+                ),
+            );
+        }
+        if let Some(group) = status.reader().group() {
+            let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
+            tasks.spawn("manifests", manifests::run(group.clone(), client, status.clone()));
+            tasks.spawn(
+                "nodes",
+                nodes::run(
+                    group,
+                    KubernetesApiClient::local(specs, KeyFile::AdminClient),
+                    nodes.clone(),
+                    status.clone(),
+                ),
+            );
+        }
+    }
+
+    fn start_units(
+        &self,
+        shared: &Shared,
+        supervisors: &mut CriticalTasks,
+        controllers: &mut CriticalTasks,
+        stop: &CancellationToken,
+    ) {
+        let definitions =
+            units::of_node(self.node_calls.status.role, &shared.specs.borrow().network);
+        for definition in definitions.filter(|unit| shared.host.runs(unit.name.as_str())) {
+            let (unit, supervisor) =
+                SupervisedUnit::new(definition, &shared.host, &shared.specs, &shared.balancer);
+            let (name, nodes) = (definition.name, shared.nodes.clone());
+            self.node_calls.add_log(name, unit.log.clone());
+            let controller = UnitController {
+                definition,
+                after: match definition.after {
+                    StartDependency::Unit(other) if !shared.host.runs(other.as_str()) => {
+                        StartDependency::Nothing
+                    }
+                    after => after,
+                },
+                balancer: shared.balancer.clone(),
+                keys: shared.keys.clone(),
+                orders: self.node_calls.orders.watch(name),
+                writer: self.status.register_unit(name),
+                status: self.status.clone(),
+            };
+            supervisors.spawn(name.as_str(), supervisor.run(stop.clone()));
+            let node_calls = Arc::clone(&self.node_calls);
+            controllers.spawn(name.as_str(), async move {
+                tokio::select! {
+                    _ = controller.run(&unit) => {}
+                    () = unit.monitor(&nodes) => {}
+                    () = Box::pin(kubelet_restart::run(&unit, &node_calls)), if name.as_str() == KUBELET => {}
+                    () = api_server_restart::run(&unit, &node_calls.status.status), if name.as_str() == API_SERVER => {}
+                }
+            });
+        }
+    }
+}
+
+/// Publishes each new spec. The last one stays while no other can be computed.
+async fn follow_spec(
+    mut source: SpecSource,
+    specs: watch::Sender<Arc<NodeSpec>>,
+    status: StatusWriter,
+) {
+    loop {
+        let current = source.current().await;
+        let problem =
+            current.as_ref().err().map(|why| format!("new certificates for Kubernetes: {why}"));
+        status.set_kubernetes_waiting(BuiltinKubernetesService::Certificates, problem.as_deref());
+        if let Ok(spec) = current {
+            specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
+        }
+        source.wait(if problem.is_some() { RETRY_DELAY } else { RESYNC_INTERVAL }).await;
+    }
+}

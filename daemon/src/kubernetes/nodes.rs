@@ -1,0 +1,208 @@
+//! Keeps the Nodes of Kubernetes as the replicated state has the members: labels, the taint of the control plane,
+//! cordon and drain in rollouts, and deletion after a removal.
+//!
+//! Every control-plane node does it. A change applies only to the version of the Node that was read before the
+//! state, so a slow node undoes nothing newer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_config::{ClusterConfig, is_kubernetes_label};
+use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
+use muster_kubernetes::api::watch::WatchCache;
+use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb, conditions, drain, rbac};
+use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
+use muster_state::rollout::Disruption;
+use muster_state::rotation::RotatedKey;
+use muster_state::{ClusterState, Member};
+use muster_types::error::chain;
+use muster_types::{NodeId, NodeName, UnixMillis};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::config::agreed;
+use crate::health::status::{DrainBlockers, StatusWriter};
+use crate::process::clock;
+use crate::raft::RaftGroup;
+
+/// Interval of a pass without events.
+const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Shortest interval between two passes, and the interval while one has left something to do.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Failed passes in a row that are repeated at that interval.
+const FAST_RETRIES: u64 = 10;
+
+/// Runs until it is dropped.
+pub(super) async fn run(
+    group: RaftGroup,
+    mut client: KubernetesApiClient,
+    nodes: WatchCache<KubernetesNode>,
+    status: StatusWriter,
+) {
+    let (mut changes, mut nodes) = (group.watch_state(), nodes.subscribe());
+    let inputs = |state: &ClusterState| {
+        (state.config_version(), state.removed().len(), draining(state), state.rotation().is_some())
+    };
+    let mut failures = 0;
+    loop {
+        let seen = inputs(&group.state());
+        nodes.mark_unchanged();
+        let result = reconcile(&group, &mut client, &status).await;
+        // A node stays drained for its turn: a later error of the API must not cancel its order.
+        let mut drains: DrainBlockers = status.reader().get(|own| own.kubernetes.drains.clone());
+        drains.retain(|holder, why| why.is_none() && seen.2.values().any(|now| now == holder));
+        // Without a leader this node's state may be old.
+        if !draining(&group.state()).is_empty()
+            && let Ok(state) = group.catch_up().await
+        {
+            let stays_off =
+                state.rollout().is_some_and(|rollout| rollout.disruption == Disruption::Shutdown);
+            for (name, holder) in draining(&state) {
+                let blocker = drain::run(&mut client, &name, stays_off).await;
+                drains.entry(holder).or_insert(blocker);
+            }
+        }
+        failures = if result.is_ok() { 0 } else { failures + 1 };
+        if let Err(error) = &result
+            && failures == FAST_RETRIES
+        {
+            warn!(error = chain(&**error), "cannot update the Nodes of Kubernetes; retrying");
+        }
+        let is_done = (matches!(result, Ok(true)) || failures >= FAST_RETRIES)
+            && drains.len() == seen.2.len()
+            && drains.values().all(Option::is_none);
+        status.set_drains(drains);
+        sleep(RETRY_INTERVAL).await;
+        if is_done {
+            tokio::select! {
+                Ok(()) = nodes.changed() => {}
+                Ok(_) = changes.wait_for(|state| inputs(state) != seen) => {}
+                () = sleep(RESYNC_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+/// Returns the nodes that the rollout drains, and since when.
+fn draining(state: &ClusterState) -> BTreeMap<NodeName, (NodeId, UnixMillis)> {
+    let holders = state.rollout().into_iter().flat_map(|rollout| rollout.draining());
+    holders
+        .filter_map(|holder| {
+            Some((state.member(&holder.node)?.name.clone(), (holder.node, holder.since)))
+        })
+        .collect()
+}
+
+fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> DesiredNode {
+    let mut settings = config.settings(&member.name, member.role);
+    // An older version may have stored an invalid label. The API server would reject the cordon with it.
+    settings.labels.retain(|key, _| is_kubernetes_label(key));
+    settings
+        .labels
+        .extend(member.is_control_plane().then(|| (CONTROL_PLANE.to_owned(), String::new())));
+    DesiredNode {
+        labels: settings.labels,
+        is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane,
+        is_cordoned,
+    }
+}
+
+/// Makes one pass. Returns false if the conditions of a Node may need another one.
+async fn reconcile(
+    group: &RaftGroup,
+    client: &mut KubernetesApiClient,
+    status: &StatusWriter,
+) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
+    let mut nodes = Vec::new();
+    let keep = |node: &Value| {
+        let mut kept = json!({"metadata": node["metadata"], "spec": node["spec"]});
+        kept["metadata"]["managedFields"].take();
+        kept["status"]["conditions"] = node["status"]["conditions"].clone();
+        nodes.push(kept);
+    };
+    client.list(PATH, keep).await?;
+    let cordoned = nodes.iter().filter(|node| node["spec"]["unschedulable"] == true);
+    status.set_cordoned(
+        cordoned.filter_map(|node| node["metadata"]["name"].as_str()?.parse().ok()).collect(),
+    );
+    let state = group.catch_up().await?;
+    let config = agreed::of_state(&state)?;
+    let was_configured = |label: &str| {
+        state
+            .revisions()
+            .rev()
+            .any(|revision| revision.files.values().any(|text| text.contains(label)))
+    };
+    let mut result = rbac::apply(client).await.and(withdraw_authorities(&state, client).await);
+    let (holders, drains) =
+        (draining(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
+    let mut is_final = holders.values().all(|holder| drains.get(holder) == Some(&None));
+    for node in nodes {
+        let Some(name) =
+            node["metadata"]["name"].as_str().and_then(|name| name.parse::<NodeName>().ok())
+        else {
+            continue;
+        };
+        let change = match state.member_by_name(&name) {
+            Some(member) => desired(&config, member, holders.contains_key(&name))
+                .patch(&node, was_configured)
+                .map(|patch| (WriteVerb::Merge, patch)),
+            // Any other Node is not Muster's.
+            None => state.removed().any(|(_, removed)| removed.name == name).then(|| {
+                (WriteVerb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
+            }),
+        };
+        let maintenance = holders.get(&name).map(|holder @ &(_, since)| {
+            conditions::MaintenancePeriod { since, is_drained: drains.get(holder) == Some(&None) }
+        });
+        let patch = conditions::patch(&node, maintenance, clock::now_millis());
+        let Some((verb, body)) = change else {
+            if let Some(patch) = patch {
+                result = result.and(
+                    client.change(WriteVerb::Merge, &format!("{PATH}/{name}/status"), &patch).await,
+                );
+            }
+            continue;
+        };
+        is_final &= patch.is_none() || matches!(verb, WriteVerb::Delete);
+        match client.change(verb, &format!("{PATH}/{name}"), &body).await {
+            Ok(()) => info!(node = %name, ?verb, %body, "Node changed"),
+            Err(error) => result = Err(error),
+        }
+    }
+    result?;
+    Ok(is_final)
+}
+
+/// Removes replaced authorities from those that extension API servers trust. The API server only adds to them.
+async fn withdraw_authorities(
+    state: &ClusterState,
+    client: &mut KubernetesApiClient,
+) -> Result<(), ApiError> {
+    if state.rotation().is_some()
+        || !state.rollouts().any(|rollout| matches!(rollout.disruption, Disruption::Rotate { .. }))
+    {
+        return Ok(());
+    }
+    let trusted = |kind| state.trusted_pem(RotatedKey::Authority(kind));
+    let data = json!({"client-ca-file": trusted(Kubernetes), "requestheader-client-ca-file": trusted(FrontProxy)});
+    let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+    client.change(WriteVerb::Merge, path, &json!({"data": data})).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_label_that_kubernetes_rejects_is_left_out() {
+        let text = "machine: {nodeLabels: {Example.com/rack: a, zone: b}}".to_owned();
+        let config = ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();
+        let state = muster_state::fixtures::TestReplica::founded(1).state;
+        let node = desired(&config, state.members().next().unwrap(), true);
+        assert!(node.labels.keys().eq([CONTROL_PLANE, "zone"]), "{node:?}");
+    }
+}

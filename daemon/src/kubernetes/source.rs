@@ -1,0 +1,367 @@
+//! The source of this node's spec. A control-plane node issues its own certificates, without a leader. A worker
+//! asks a control-plane node.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use muster_config::{KubernetesConfig, KubernetesSettings};
+use muster_kubernetes::last_network;
+use muster_kubernetes::preflight::{address_problem, secondary_address};
+use muster_kubernetes::spec::NodeSpec;
+use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernetesRequest};
+use muster_pki::leaf::KeyPair;
+use muster_services::node::node_client::NodeClient;
+use muster_state::command::{EnableKubernetes, KubernetesParameters};
+use muster_state::{ClusterState, Command};
+use muster_transport::endpoint::ClusterTrust;
+use muster_types::error::chain;
+use muster_types::kubernetes::{CONTROLLER_MANAGER, ClusterNetwork};
+use muster_types::text::sanitize;
+use muster_types::{NodeId, Role};
+use rand::seq::IteratorRandom as _;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::secondary_address::SecondaryAddressPreference;
+use crate::config::agreed;
+use crate::health::node_status::NodeStatusProvider;
+use crate::pki::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
+use crate::process::clock;
+use crate::raft::RaftGroup;
+
+/// Time limit for a control-plane node to answer a worker.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The addresses and the additional names that certificates are issued for. Each address has the result of
+/// [`is_claimed`]: kubelet's certificate lacks it until it is free.
+type Names = (Vec<(SocketAddr, bool)>, Vec<String>);
+
+/// Computes the spec, and keeps what need not change.
+#[derive(Debug)]
+pub(super) struct SpecSource {
+    me: NodeId,
+    node: Arc<NodeStatusProvider>,
+    file: KubernetesConfig,
+    config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    settings: Option<KubernetesSettings>,
+    issued_for: Names,
+    secondary_address: Option<IpAddr>,
+    preference: SecondaryAddressPreference,
+    state_dir: PathBuf,
+    pub(super) keys: watch::Sender<Option<NodeKeys>>,
+}
+
+impl SpecSource {
+    pub(super) fn new(
+        me: NodeId,
+        node: Arc<NodeStatusProvider>,
+        file: KubernetesConfig,
+        config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+        state_dir: PathBuf,
+    ) -> Self {
+        Self {
+            me,
+            node,
+            file,
+            config,
+            settings: None,
+            issued_for: Names::default(),
+            secondary_address: None,
+            preference: SecondaryAddressPreference::new(last_network::read_secondary_address(
+                &state_dir,
+            )),
+            state_dir,
+            keys: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the current spec. Renews the certificates if they are due.
+    pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
+        let KubernetesSettings { flags, cert_sans, taints_control_plane, .. } = self.settings()?;
+        let address =
+            self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
+        let registered =
+            self.node.trust.borrow().directory.get(&self.me).map(|me| me.addresses.clone());
+        let mark =
+            |own: SocketAddr| (own, is_claimed(&self.node.trust.borrow(), self.me, own.ip()));
+        let names: Names = (registered.into_iter().flatten().map(mark).collect(), cert_sans);
+        if !names.0.iter().any(|(known, _)| known.ip() == address) {
+            return Err(format!(
+                "the cluster does not know this node under its own address {address}; NAT is not supported"
+            ));
+        }
+        let is_due =
+            |keys: &NodeKeys| keys.leaves.values().any(|(_, leaf)| leaf.is_due(clock::now()));
+        let known =
+            self.keys.borrow().clone().filter(|keys| names == self.issued_for && !is_due(keys));
+        let NodeKeys { network, keys, .. } = if let Some(keys) = known {
+            keys
+        } else {
+            let mut keys = match self.node.role {
+                Role::ControlPlane => self.issue(&names.1).await?,
+                Role::Worker => self.request().await?,
+            };
+            // Gossip has a new address before the registry, and kubelet would keep a certificate without it.
+            let is_left_out = is_claimed(&self.node.trust.borrow(), self.me, address)
+                || names.1.contains(&address.to_string())
+                || address_problem(&keys.network, address).is_some();
+            if !is_left_out && !keys.has_address(address) {
+                return Err(format!(
+                    "the cluster has not recorded this node's address {address} yet"
+                ));
+            }
+            if let Some(old) = self.keys.borrow().as_ref() {
+                keys.keep_kubelet_server(old, clock::now());
+            }
+            info!("new certificates for Kubernetes");
+            self.issued_for = names;
+            self.keys.send_replace(Some(keys.clone()));
+            keys
+        };
+        address_problem(&network, address).map_or(Ok(()), Err)?;
+        // Without it the first family still works. The pod network reports that.
+        let preferred: Vec<_> =
+            self.preference.address.into_iter().chain(self.secondary_address).collect();
+        if let Ok(found) = secondary_address(&network, address, &preferred) {
+            self.use_secondary_address(found).await;
+        }
+        Ok(NodeSpec {
+            name: self.node.name.clone(),
+            role: self.node.role,
+            address,
+            secondary_address: self.secondary_address,
+            network,
+            is_tainted: taints_control_plane && self.node.role == Role::ControlPlane,
+            flags,
+            keys,
+        })
+    }
+
+    async fn use_secondary_address(&mut self, found: Option<IpAddr>) {
+        let before =
+            std::mem::replace(&mut self.secondary_address, found).or(self.preference.address);
+        let Some(now) = found else { return };
+        if before != found {
+            info!(?before, %now, "this node has a new address of the second family");
+        }
+        let preferred = self.preference.address;
+        let Some(address) = self.preference.step(now, Instant::now()) else { return };
+        let dir = self.state_dir.clone();
+        let write = move || last_network::write_secondary_address(&dir, address);
+        match spawn_blocking(write).await {
+            Ok(Ok(())) => self.preference.stored = Some(address),
+            // Only the first failure is logged.
+            Ok(Err(error)) if preferred != Some(address) => {
+                warn!(error = chain(&error), %address, "cannot record the address yet; a restart may choose another");
+            }
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+
+    /// Waits for this time, or for another configuration: an operator may restart a unit right after it.
+    pub(super) async fn wait(&self, time: Duration) {
+        let mut config = self.config.clone();
+        tokio::select! {
+            Ok(()) = config.changed() => {}
+            () = tokio::time::sleep(time) => {}
+        }
+    }
+
+    /// Returns a future that ends once the cluster has given this node all that its first spec needs.
+    pub(super) fn first_inputs(&self) -> BoxFuture<'static, ()> {
+        let (me, role) = (self.me, self.node.role);
+        let (mut config, mut status) = (self.config.clone(), self.node.status.clone());
+        Box::pin(async move {
+            config.wait_for(Option::is_some).await.ok(); // its sender ends only with this node
+            if role == Role::ControlPlane
+                && let Some(group) = status.wait_for_group().await
+            {
+                let mut replica = group.watch_state();
+                replica.wait_for(|state| can_issue(state, &me)).await.ok();
+            }
+        })
+    }
+
+    /// Returns the last settings that this version could read.
+    fn settings(&mut self) -> Result<KubernetesSettings, String> {
+        if let Some(known) =
+            self.settings.as_ref().filter(|_| !self.config.has_changed().unwrap_or_default())
+        {
+            return Ok(known.clone());
+        }
+        let current = self
+            .config
+            .borrow_and_update()
+            .clone()
+            .ok_or("the cluster's configuration is not known yet")?;
+        let settings = agreed::of_files(&current.files)?.settings(&self.node.name, self.node.role);
+        Ok(self.settings.insert(settings.kubernetes).clone())
+    }
+
+    async fn issue(&self, cert_sans: &[String]) -> Result<NodeKeys, String> {
+        let group = self.node.status.group().ok_or("Raft has not started")?;
+        match group.state().kubernetes() {
+            None => self.enable(&group).await?,
+            Some(agreed) => self.compare(agreed),
+        }
+        KubernetesCertificateIssuer::new(&group.state(), &self.me, cert_sans, clock::now())?
+            .control_plane()
+    }
+
+    /// Proposes the parameters in this node's file.
+    async fn enable(&self, group: &RaftGroup) -> Result<(), String> {
+        let state = group.state();
+        // Until then the refusal would advise to finish an upgrade.
+        if lacks_versions(&state) {
+            return Err("not every founder has reported its version yet".to_owned());
+        }
+        // The networks cannot be changed afterwards.
+        let mut addresses = state.members().filter_map(|member| member.addresses.first());
+        if let Some(problem) =
+            addresses.find_map(|address| address_problem(&self.file.network, address.ip()))
+        {
+            return Err(problem);
+        }
+        let flags = self.settings.as_ref().and_then(|all| all.flags.get(CONTROLLER_MANAGER));
+        if !flags
+            .is_some_and(|flags| flags.keys().any(|flag| flag.starts_with("node-cidr-mask-size")))
+        {
+            check_pod_subnets(&self.file.network, state.control_plane_ids().len())?;
+        }
+        if let Some(own) = self.node.status.get(|node| node.local_address) {
+            secondary_address(&self.file.network, own, &[])?;
+        }
+        let key = self.file.encryption_key.as_ref().ok_or(
+            "node.yaml has no cluster.secretboxEncryptionSecret; make one with `head -c 32 /dev/urandom | base64`",
+        )?;
+        let encryption_key = key.expose().parse().map_err(|error| chain(&error))?;
+        let parameters =
+            KubernetesParameters { network: self.file.network.clone(), encryption_key };
+        let command =
+            Command::EnableKubernetes(Box::new(EnableKubernetes { parameters, by: self.me }));
+        let outcome = group.propose(command).await.map_err(|error| chain(&error))?;
+        outcome.into_result().map(drop).map_err(|refusal| refusal.message)
+    }
+
+    /// Logs the values in this node's file that have no effect.
+    fn compare(&self, agreed: &KubernetesParameters) {
+        if self.file.network != agreed.network {
+            warn!(agreed = ?agreed.network, "cluster.network of node.yaml is ignored: it cannot be changed");
+        }
+        if self
+            .file
+            .encryption_key
+            .as_ref()
+            .is_some_and(|key| key.expose() != *agreed.encryption_key.expose())
+        {
+            warn!(
+                "cluster.secretboxEncryptionSecret of node.yaml is not the cluster's: it cannot read a snapshot"
+            );
+        }
+    }
+
+    async fn request(&self) -> Result<NodeKeys, String> {
+        // One node answers both requests: during a rotation, two may sign with different authorities.
+        let peer =
+            self.node.trust.borrow().control_plane().map(|(id, _)| *id).choose(&mut rand::rng());
+        let peer = peer.ok_or("no control-plane node is known")?;
+        let [kubelet, proxy] = [(); 2].map(|()| KeyPair::generate());
+        let keys = NodeKeys::from_reply(self.certify(peer, &kubelet).await?, &kubelet)?;
+        keys.with_proxy_client(self.certify(peer, &proxy).await?, &proxy)
+    }
+
+    async fn certify(&self, peer: NodeId, key: &KeyPair) -> Result<JoinKubernetesReply, String> {
+        let mut client = NodeClient::new(self.node.endpoint.channel(peer));
+        let request = JoinKubernetesRequest { certificate_request: key.request() };
+        let reply = timeout(CALL_TIMEOUT, client.join_kubernetes(request))
+            .await
+            .map_err(|_| "no control-plane node answers")?;
+        Ok(reply.map_err(|status| sanitize(status.message()))?.into_inner())
+    }
+}
+
+/// Refuses a pod subnet that lacks a /24, or a /64 of IPv6, for each of these nodes.
+fn check_pod_subnets(network: &ClusterNetwork, nodes: usize) -> Result<(), String> {
+    for subnet in network.pod_subnets().filter(|_| network.has_bridge) {
+        let of_node: u8 = if subnet.is_ipv6() { 64 } else { 24 };
+        let parts = 1_usize << of_node.saturating_sub(subnet.prefix_length());
+        if parts < nodes {
+            return Err(format!(
+                "each of {nodes} nodes needs a /{of_node} of the pod subnet {subnet}, which has {parts}; \
+                 set a larger cluster.network.podSubnet in node.yaml"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a control-plane node has not reported its version.
+fn lacks_versions(state: &ClusterState) -> bool {
+    state.members().any(|member| member.is_control_plane() && member.feature_level.is_none())
+}
+
+/// Returns true if a control-plane node needs no command of another one to issue its certificates.
+fn can_issue(state: &ClusterState, me: &NodeId) -> bool {
+    state.member(me).is_some()
+        && state.authorities().is_some()
+        && (state.kubernetes().is_some() || !lacks_versions(state))
+}
+
+/// Returns true if another control-plane node is known under this address. It may be off, and get another lease.
+fn is_claimed(trust: &ClusterTrust, me: NodeId, address: IpAddr) -> bool {
+    let others = trust.control_plane().filter(|(id, _)| **id != me);
+    others.flat_map(|(_, peer)| &peer.addresses).any(|other| other.ip() == address)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::MemberReport;
+    use muster_state::fixtures::{TestReplica, enable_kubernetes, id, install, report};
+    use muster_types::FeatureLevel;
+
+    use super::*;
+
+    #[test]
+    fn a_founder_can_issue_once_the_authorities_and_all_versions_are_known() {
+        let version = |number| {
+            Command::Report(MemberReport { feature_level: Some(FeatureLevel(2)), ..report(number) })
+        };
+        for commands in
+            [[version(1), version(2), install(0, 1)], [install(0, 1), version(1), version(2)]]
+        {
+            let mut replica = TestReplica::founded(2);
+            for command in commands {
+                assert!(!can_issue(&replica.state, &id(1)));
+                replica.done(command);
+            }
+            assert!(can_issue(&replica.state, &id(1)) && !can_issue(&replica.state, &id(3)));
+        }
+    }
+
+    #[test]
+    fn the_address_of_a_control_plane_node_is_claimed_for_all_others() {
+        let directory = crate::membership::directory::registry(&TestReplica::founded(1).state);
+        let address = directory[&id(1)].addresses[0].ip();
+        let trust = ClusterTrust { credentials: None, directory };
+        assert!(is_claimed(&trust, id(2), address) && !is_claimed(&trust, id(1), address));
+    }
+
+    /// The bug: the subnet was agreed for good, and two of three founders never became ready.
+    #[test]
+    fn the_pod_subnet_must_have_room_for_the_control_plane() {
+        for (pods, most) in [("10.244.0.0/24", 1), ("10.244.0.0/22", 4), ("fd00::/64", 1)] {
+            let Command::EnableKubernetes(enable) = enable_kubernetes(pods, 1) else {
+                unreachable!()
+            };
+            let network = enable.parameters.network;
+            check_pod_subnets(&network, most).unwrap();
+            assert!(check_pod_subnets(&network, most + 1).unwrap_err().contains(pods));
+            check_pod_subnets(&ClusterNetwork { has_bridge: false, ..network }, 9).unwrap();
+        }
+    }
+}

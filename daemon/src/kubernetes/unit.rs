@@ -1,0 +1,107 @@
+//! Controller of one unit of Kubernetes: starts it after its dependency, follows the orders of operators and
+//! rollouts, and publishes it.
+
+use std::time::Duration;
+
+use muster_init::supervisor::SupervisorStopped;
+use muster_init::units::UnitHealth::{Healthy, Waiting};
+use muster_init::units::UnitName;
+use muster_kubernetes::balancer::ApiServerBalancer;
+use muster_kubernetes::units::{StartDependency, SupervisedUnit, UnitDefinition};
+use muster_types::kubernetes::API_SERVER;
+use tokio::sync::watch;
+
+use crate::health::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
+use crate::machine::unit_orders::UnitOrderWatcher;
+use crate::pki::kubernetes_keys::NodeKeys;
+use crate::process::tick::next_tick;
+
+/// Interval of a check without events, before the unit's start and after it.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub(super) struct UnitController {
+    pub(super) definition: &'static UnitDefinition,
+    /// The condition of its first start on this machine.
+    pub(super) after: StartDependency,
+    pub(super) balancer: ApiServerBalancer,
+    pub(super) keys: watch::Receiver<Option<NodeKeys>>,
+    pub(super) orders: UnitOrderWatcher,
+    pub(super) writer: UnitStatusWriter,
+    pub(super) status: StatusWriter,
+}
+
+impl UnitController {
+    /// Runs until the supervisor has ended.
+    pub(super) async fn run(mut self, unit: &SupervisedUnit) -> Result<(), SupervisorStopped> {
+        let name = self.definition.name;
+        let (mut statuses, mut restarts, mut is_started) =
+            (unit.status(), self.orders.get().restarts, false);
+        loop {
+            let order = self.orders.get();
+            let must_restart = std::mem::replace(&mut restarts, order.restarts) != order.restarts;
+            let blocked = if order.is_stopped {
+                Some(format!(
+                    "its {name}: an operator has stopped it; `musterctl service start {name} -n NODE` starts it"
+                ))
+            } else {
+                self.missing_dependency().filter(|_| !is_started)
+            };
+            let was_started = std::mem::replace(&mut is_started, blocked.is_none());
+            let status = statuses.borrow_and_update().clone();
+            self.writer.publish(PublishedUnit { status, blocked, leaves: self.leaves() });
+            self.status.set_started_flags(name, unit.started_flags());
+            self.status.set_started_version(name, unit.started_version());
+            match (was_started, is_started) {
+                (false, true) => unit.start().await?,
+                (true, false) => unit.supervisor.stop().await?,
+                (true, true) if must_restart => unit.supervisor.restart().await?,
+                _ => {}
+            }
+            tokio::select! {
+                _ = statuses.changed() => {}
+                () = self.orders.changed() => {}
+                () = next_tick(if is_started { RESYNC_INTERVAL } else { START_INTERVAL }) => {}
+            }
+        }
+    }
+
+    fn missing_dependency(&self) -> Option<String> {
+        match self.after {
+            StartDependency::Nothing => None,
+            // The endpoint holds their connections until a server is ready, so they start next to this node's own.
+            StartDependency::Api
+                if self.balancer.has_ready_server() || self.answers(UnitName::new(API_SERVER)) =>
+            {
+                None
+            }
+            StartDependency::Api => Some(
+                "an API server: none is ready on port 6443 of the control-plane nodes".to_owned(),
+            ),
+            StartDependency::Unit(other) => (!self.answers(other)).then(|| format!("its {other}")),
+        }
+    }
+
+    fn answers(&self, unit: UnitName) -> bool {
+        self.status.reader().get(|node| {
+            node.units
+                .get(&unit)
+                .is_some_and(|unit| matches!(unit.status.health, Healthy | Waiting(_)))
+        })
+    }
+
+    fn leaves(&self) -> Vec<UnitCertificate> {
+        let keys = self.keys.borrow();
+        let leaves = self.definition.keys.iter().filter_map(|file| {
+            let (authority, leaf) = keys.as_ref()?.leaves.get(file)?;
+            Some(UnitCertificate {
+                name: file.as_str(),
+                authority: *authority,
+                certificate: leaf.chain.first()?.clone(),
+            })
+        });
+        leaves.collect()
+    }
+}

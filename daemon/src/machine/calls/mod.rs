@@ -1,0 +1,196 @@
+//! Operators' calls about this node, which it answers itself, in either role. They come from the
+//! operator API of this node, or from another one over the node API. The caller's role was checked
+//! before. Only a dry run of flags, and the calls about images and debug containers, run a program.
+
+mod debug;
+mod disruption;
+mod dry_run;
+mod files;
+#[cfg(test)]
+mod fuzz;
+mod images;
+mod kernel_log;
+mod kubernetes;
+mod logs;
+mod probe;
+mod recovery;
+mod reply;
+mod units;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_init::logs::ProcessLog;
+use muster_init::units::UnitName;
+use muster_kubernetes::preflight;
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_services::BoxStream;
+use muster_types::error::chain;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+pub use reply::ReplyStream;
+
+use crate::health::node_status::NodeStatusProvider;
+use crate::machine::unit_orders::UnitOrders;
+use crate::releases::NodeReleases;
+use crate::rollout::disruptions::DisruptionExecutor;
+use probe::ProbeLimiter;
+use reply::{blocking, streamed, unary};
+
+/// Answers the calls about this node.
+#[derive(Debug)]
+pub struct NodeCalls {
+    /// Status of this node.
+    pub status: Arc<NodeStatusProvider>,
+    /// Operators' orders about the units.
+    pub orders: UnitOrders,
+    pub disruptions: DisruptionExecutor,
+    /// Releases on this node's disk.
+    pub releases: NodeReleases,
+    /// Logs by the name of their unit.
+    logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
+    /// Permits of open streams.
+    streams: Arc<Semaphore>,
+    probes: ProbeLimiter,
+}
+
+/// Maximum number of streams that operators may have open about this node. Each may hold some hundred
+/// KiB, and keep a deleted log file on the disk.
+const MAX_STREAMS: usize = 64;
+
+impl NodeCalls {
+    /// Creates the service. `log` is the one of `musterd`.
+    pub fn new(
+        status: NodeStatusProvider,
+        log: ProcessLog,
+        disruptions: DisruptionExecutor,
+        releases: NodeReleases,
+    ) -> Self {
+        Self {
+            status: Arc::new(status),
+            releases,
+            orders: UnitOrders::default(),
+            disruptions,
+            logs: Mutex::new(BTreeMap::from([(units::MUSTERD, log)])),
+            streams: Arc::new(Semaphore::new(MAX_STREAMS)),
+            probes: ProbeLimiter::default(),
+        }
+    }
+
+    /// Adds the log of a unit.
+    pub fn add_log(&self, unit: UnitName, log: ProcessLog) {
+        self.lock_logs().insert(unit.as_str(), log);
+    }
+
+    /// A panic leaves the map as it is: each change is one step.
+    fn lock_logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, ProcessLog>> {
+        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn node_status(
+        &self,
+        request: wire::NodeStatusRequest,
+    ) -> Result<wire::NodeStatusReply, Status> {
+        let system = rustix::system::sysinfo();
+        let resources = rustix::fs::statvfs(&self.disruptions.paths.state_dir).ok().map(|disk| {
+            wire::NodeResources {
+                memory: system.totalram.saturating_mul(system.mem_unit.into()),
+                disk: disk.f_blocks.saturating_mul(disk.f_frsize),
+                disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
+            }
+        });
+        Ok(wire::NodeStatusReply {
+            resources,
+            boot: self.boot_status().await,
+            machine_warnings: self.machine_warnings().await,
+            ..self.status.answer(request).await
+        })
+    }
+
+    /// Inspects the machine for each call, so that a warning ends with its cause.
+    async fn machine_warnings(&self) -> Vec<String> {
+        if self.disruptions.paths.kubernetes.is_none() {
+            return Vec::new();
+        }
+        let specs = self.status.status.get(|node| node.kubernetes.specs.clone());
+        let current = specs.map(|specs| Arc::clone(&specs.borrow()));
+        blocking(move || preflight::warnings(current.as_deref())).await.unwrap_or_default()
+    }
+
+    async fn describe_machine(
+        &self,
+        request: wire::DescribeMachineRequest,
+    ) -> Result<wire::DescribeMachineReply, Status> {
+        let described = blocking(move || muster_machine::describe(&request)).await?;
+        described.map_err(|error| Status::failed_precondition(chain(&error)))
+    }
+
+    async fn probe(
+        &self,
+        request: wire::ProbeRequest,
+    ) -> Result<BoxStream<wire::ProbeReply>, Status> {
+        self.probes.run(request).await
+    }
+
+    /// Returns a permit for one more stream.
+    fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
+        Arc::clone(&self.streams).try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(format!(
+                "operators have {MAX_STREAMS} open streams about this node; close one"
+            ))
+        })
+    }
+
+    /// Answers a call: the bare name of its method, and the encoded request. The replies are encoded
+    /// too, and produced only as fast as they are read.
+    pub async fn call(
+        self: &Arc<Self>,
+        method: &str,
+        request: &[u8],
+    ) -> Result<ReplyStream, Status> {
+        let known = OperatorMethod::ALL.iter().find(|call| call.as_str() == method);
+        self.answer(*known.ok_or_else(|| not_answered(method))?, request).await
+    }
+}
+
+/// Answers each call with the option `forwarded` or `node_handler` by the method of [`NodeCalls`] that has its
+/// name. A call without such a method does not compile.
+macro_rules! answer_node_calls {
+    (
+        unary { $($call:ident $method:ident $request:ty, $reply:ty;)* }
+        streamed { $($stream_call:ident $stream_method:ident $stream_request:ty, $item:ty;)* }
+    ) => {
+        impl NodeCalls {
+            async fn answer(
+                self: &Arc<Self>,
+                call: OperatorMethod,
+                request: &[u8],
+            ) -> Result<ReplyStream, Status> {
+                match call {
+                    $(OperatorMethod::$call => {
+                        unary::<$request, $reply>(request, async |request| {
+                            self.$method(request).await
+                        })
+                        .await
+                    })*
+                    $(OperatorMethod::$stream_call => {
+                        streamed::<$stream_request, $item, _>(request, async |request| {
+                            self.$stream_method(request).await
+                        })
+                        .await
+                    })*
+                    _ => Err(not_answered(call.as_str())),
+                }
+            }
+        }
+    };
+}
+
+muster_services::for_each_node_call!(answer_node_calls);
+
+fn not_answered(method: &str) -> Status {
+    Status::unimplemented(format!(
+        "this node's musterd does not answer {method}; it may be older than the one that asks"
+    ))
+}

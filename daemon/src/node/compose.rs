@@ -1,0 +1,365 @@
+//! Builds a node from its parts and runs it. The only place that knows all of them.
+//!
+//! Starts the tasks that run as long as the process: endpoint, hello service, candidates,
+//! formation. [`crate::node::member`] starts a member's other tasks once this node belongs to a cluster.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_formation::FormationError;
+use muster_formation::birth::failpoint::FailPointHook;
+use muster_formation::planner::JoinOnlyReason;
+use muster_init::logs::ProcessLog;
+use muster_services::node::node_server::NodeServer;
+use muster_sources::{self, DiscoverySources, mdns};
+use muster_transport::endpoint::{Endpoint, EndpointOptions, service};
+use muster_transport::hello::{self, HelloHandler};
+use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info};
+
+use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, rejection_queue};
+use crate::api::node::NodeService;
+use crate::health::node_status::NodeStatusProvider;
+use crate::health::status::{StatusReader, StatusWriter};
+use crate::machine::calls::NodeCalls;
+use crate::membership::instances::CallerInstances;
+use crate::membership::node_reset;
+use crate::membership::own_addresses::AddressWatcher;
+use crate::node::member::MemberRuntime;
+use crate::pki::trust_store::{self, TrustStore};
+use crate::process::clock;
+use crate::process::fatal::FatalError;
+use crate::process::tasks::CriticalTasks;
+use crate::releases::NodeReleases;
+use crate::rollout::disruptions::DisruptionExecutor;
+use crate::startup::node_paths::NodePaths;
+use crate::startup::ports::{self, OperatorPort};
+use crate::startup::prepare::PreparedNode;
+use crate::startup::state_dir::StateDir;
+
+/// Time limit for the tasks to stop, and then for the endpoint. `TimeoutStopSec` of
+/// `deploy/musterd.service` is longer.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A composed node. It starts when [`Daemon::run`] is polled.
+#[derive(Debug)]
+pub struct Daemon {
+    tasks: CriticalTasks,
+    stop: CancellationToken,
+    /// Endpoint and its dependencies. They stop last, because gossip sends its goodbye over it.
+    endpoint_tasks: CriticalTasks,
+    stop_endpoint: CancellationToken,
+    /// Fatal errors that stop the node.
+    fatal: mpsc::Receiver<FatalError>,
+    /// True once a rollout restarts the node.
+    restart: watch::Receiver<bool>,
+    status: StatusReader,
+    /// Keeps the state directory locked until all tasks of this node have ended.
+    _lock: Arc<StateDir>,
+}
+
+/// The reason for an orderly stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShutdownReason {
+    /// By a signal.
+    Requested,
+    /// `musterd` is to start again.
+    Restart,
+}
+
+impl Daemon {
+    /// Runs until `signal`, an order to restart, a fatal error or an unexpected task exit. Then stops cleanly.
+    pub async fn run(
+        mut self,
+        signal: impl Future<Output = ()>,
+    ) -> Result<ShutdownReason, FatalError> {
+        let outcome = tokio::select! {
+            () = signal => Ok(ShutdownReason::Requested),
+            Ok(_) = self.restart.wait_for(|ordered| *ordered) => Ok(ShutdownReason::Restart),
+            Some(fatal) = self.fatal.recv() => Err(fatal),
+            Some(ended) = self.tasks.next_exit() => Err(unexpected_exit(ended)),
+            Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
+        };
+        info!("stopping");
+        if let Some(group) = self.status.group().filter(|_| outcome.is_ok()) {
+            group.hand_over_before_stop().await;
+        }
+        self.stop.cancel();
+        if timeout(SHUTDOWN_TIMEOUT, self.tasks.drain()).await.is_err() {
+            error!("tasks did not stop in time");
+        }
+        self.stop_endpoint.cancel();
+        if timeout(SHUTDOWN_TIMEOUT, self.endpoint_tasks.drain()).await.is_err() {
+            error!("endpoint did not close in time");
+        }
+        outcome
+    }
+}
+
+fn unexpected_exit((name, panicked): (&'static str, bool)) -> FatalError {
+    if panicked { FatalError::TaskPanicked(name) } else { FatalError::TaskExited(name) }
+}
+
+/// Composes the node. Waits while its UDP port is busy. Sends nothing before [`Daemon::run`].
+pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, FatalError> {
+    let (stop, mut tasks) = (CancellationToken::new(), CriticalTasks::default());
+    let (fatal_sender, fatal) = mpsc::channel(4);
+    let PreparedNode { config, identity, state, addresses, membership, .. } = &prepared;
+    info!(name = %config.name, id = %identity.node_id(), role = %config.role, "starting");
+    info!(role = %config.role, because = prepared.role_origin, "role of this node");
+
+    let (trust_store, trust_task) =
+        trust_store::create(Arc::clone(identity), state.membership(), membership.clone());
+    let (endpoint, quic) = ports::open_endpoint(|| EndpointOptions {
+        address: addresses.bind,
+        identity: Arc::clone(identity),
+        trust: trust_store.trust(),
+    })
+    .await?;
+    let (mut endpoint_tasks, stop_endpoint) = (CriticalTasks::default(), CancellationToken::new());
+    // Open sessions need the trust store until the endpoint closes.
+    endpoint_tasks.spawn("trust-store", trust_task.run(stop_endpoint.clone()));
+    let status = status(&prepared);
+    let operator_port = OperatorPort::open(addresses.bind, status.clone()).await?;
+    let sources = sources(&mut tasks, &prepared, &status, &trust_store, &stop);
+
+    let formation = match membership {
+        // A founder's record shows the birth; formation still answers late birth messages.
+        Some(_) if prepared.promises.record.born().is_none() => None,
+        _ => {
+            let (handle, task) = formation(&prepared, &endpoint, &sources, &status)?;
+            tasks.spawn("formation", run_formation(task, fatal_sender.clone(), stop.clone()));
+            Some(handle)
+        }
+    };
+    let (rejections, rejection_receiver) = rejection_queue();
+    tasks.spawn("audit", audit(rejection_receiver, status.reader(), stop.clone()));
+    let node_status = NodeStatusProvider {
+        name: config.name.clone(),
+        role: config.role,
+        status: status.reader(),
+        trust: trust_store.trust(),
+        endpoint: endpoint.clone(),
+        instances: CallerInstances::default(),
+    };
+    let (node_calls, restart) = node_calls(node_status, log, &prepared.paths);
+    let hello_handler = Arc::new(HelloService {
+        node_status: Arc::clone(&node_calls.status),
+        status: status.clone(),
+        token: prepared.token.token.clone(),
+        formation: formation.clone(),
+        trust: trust_store.trust(),
+        birth_fields: prepared.birth_fields(),
+        rejections: rejections.clone(),
+        joins: JoinLimiter::default(),
+        token_validity: TokenValidityCache::default(),
+    });
+    let handler = Arc::clone(&hello_handler) as Arc<dyn HelloHandler>;
+    let hello_service = hello::AuthenticatingHelloServer::new(handler).service();
+    let node_service = service(node_server(&node_calls));
+    let quic = quic.with_rejections(rejections);
+    endpoint_tasks.spawn("endpoint", quic.run(hello_service, node_service, stop_endpoint.clone()));
+
+    let lock = Arc::clone(&prepared.state);
+    let member = MemberRuntime {
+        prepared,
+        endpoint,
+        operator_port,
+        trust_store,
+        sources,
+        formation,
+        status: status.clone(),
+        node_calls,
+        hello: hello_handler,
+    };
+    tasks.spawn("member", member.run(fatal_sender, stop.clone()));
+    let status = status.reader();
+    Ok(Daemon { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, status, _lock: lock })
+}
+
+/// Creates the calls about this node, and the order to restart `musterd`.
+fn node_calls(
+    status: NodeStatusProvider,
+    log: ProcessLog,
+    paths: &NodePaths,
+) -> (Arc<NodeCalls>, watch::Receiver<bool>) {
+    let releases = NodeReleases::new(&paths.state_dir);
+    let (disruptions, restart) = DisruptionExecutor::new(paths.clone(), releases.clone());
+    (Arc::new(NodeCalls::new(status, log, disruptions, releases)), restart)
+}
+
+fn node_server(node_calls: &Arc<NodeCalls>) -> NodeServer<NodeService> {
+    NodeServer::new(NodeService::new(Arc::clone(node_calls)))
+        .max_decoding_message_size(MAX_MESSAGE)
+        .max_encoding_message_size(MAX_VIEW)
+}
+
+/// Creates the status of this node, with its addresses.
+fn status(prepared: &PreparedNode) -> StatusWriter {
+    let cluster = prepared.membership.as_ref().map(|membership| membership.cluster_id);
+    let status = StatusWriter::new(cluster, Vec::new());
+    let own = prepared
+        .membership
+        .as_ref()
+        .and_then(|known| known.directory().get(&prepared.identity.node_id()).cloned());
+    let before = own.and_then(|own| own.addresses.first().copied());
+    if let Some((before, now)) = before.zip(prepared.addresses.first.announced.first())
+        && before != *now
+    {
+        info!(before = %before.ip(), now = %now.ip(), "this node's address has changed since its last start");
+    }
+    status.set_addresses(&prepared.addresses.first);
+    status
+}
+
+/// Starts the discovery sources. They and this node's own addresses follow each other.
+fn sources(
+    tasks: &mut CriticalTasks,
+    prepared: &PreparedNode,
+    status: &StatusWriter,
+    trust_store: &TrustStore,
+    stop: &CancellationToken,
+) -> DiscoverySources {
+    let PreparedNode { config, identity, state, addresses, token, .. } = prepared;
+    let discovery = &config.discovery;
+    // mDNS on a loopback address would reach only other programs on this machine.
+    let mdns = (discovery.mdns && !addresses.bind.ip().is_loopback()).then(|| {
+        let addresses = addresses.clone();
+        mdns::MdnsSettings {
+            me: identity.node_id(),
+            token_id: token.id.to_string(),
+            founding_token_id: founding_token_id(prepared, status.reader()),
+            main_address: Some(addresses.first.local),
+            interface_filter: Arc::new(move |name, ip| addresses.is_for_mdns(name, ip)),
+        }
+    });
+    let settings = muster_sources::DiscoverySettings {
+        port: config.network.port,
+        own: addresses.first.announced.iter().copied().collect(),
+        static_peers: discovery.static_peers.clone(),
+        servers: discovery.dns.as_ref().map(|dns| dns.servers.clone()).unwrap_or_default(),
+        domain: discovery.dns.as_ref().map(|dns| dns.domain.clone()),
+        mdns,
+        remembered: state.peers(),
+    };
+    let (sources, sources_task) = DiscoverySources::new(settings, stop.clone());
+    tasks.spawn("sources", sources_task.run());
+    let watcher = AddressWatcher {
+        addresses: addresses.clone(),
+        hints: sources.hints(),
+        trust: trust_store.trust(),
+        sources: sources.clone(),
+        status: status.clone(),
+    };
+    tasks.spawn("addresses", watcher.run(stop.clone()));
+    sources
+}
+
+/// A founder knows the founding token from its start, another control-plane member once it has the state.
+fn founding_token_id(prepared: &PreparedNode, status: StatusReader) -> Arc<mdns::FoundingTokenId> {
+    let of_birth = prepared.promises.record.born().map(|born| born.token_id().to_owned());
+    Arc::new(move || {
+        of_birth.clone().or_else(|| {
+            let state = status.group()?.state();
+            let (id, _) = state.tokens().find(|(_, token)| token.founding)?;
+            Some(id.to_string())
+        })
+    })
+}
+
+/// Prepares formation. On a founder, it also answers late messages about the birth.
+fn formation(
+    prepared: &PreparedNode,
+    endpoint: &Endpoint,
+    sources: &DiscoverySources,
+    status: &StatusWriter,
+) -> Result<
+    (muster_formation::Formation, muster_formation::FormationTask<muster_formation::QuicNetwork>),
+    FatalError,
+> {
+    let config = &prepared.config;
+    let hook = FailPointHook::from_environment()
+        .map_err(|error| FatalError::start("arm a fail point", error))?;
+    let settings = muster_formation::FormationSettings {
+        identity: Arc::clone(&prepared.identity),
+        name: config.name.clone(),
+        role: config.role,
+        addresses: status.reader().addresses(),
+        token_id: prepared.token.id.to_string(),
+        expect: usize::from(config.cluster.expect),
+        founders: config.cluster.founders.clone(),
+        join_only: if prepared.token.id.is_join_only() {
+            Some(JoinOnlyReason::CreatedToken)
+        } else {
+            node_reset::was_reset(prepared.state.path()).then_some(JoinOnlyReason::Reset)
+        },
+        birth_fields: prepared.birth_fields(),
+        feature_level: muster_state::feature_level::SUPPORTED,
+        wall_clock: clock::now_millis,
+        hook,
+    };
+    let store = prepared.promises.store.clone();
+    let network =
+        muster_formation::QuicNetwork::new(endpoint.clone(), prepared.token.token.clone());
+    let discovery = muster_formation::DiscoveryInputs {
+        hints: sources.hints(),
+        searches: sources.searches(),
+        answered: sources.answered(),
+        first_lookup: sources.first_lookup(),
+    };
+    muster_formation::prepare(settings, store, network, discovery)
+        .map_err(|error| FatalError::start("read this node's promises", error))
+}
+
+/// Runs formation. Only an error stops the node.
+async fn run_formation(
+    task: muster_formation::FormationTask<muster_formation::QuicNetwork>,
+    fatal_sender: mpsc::Sender<FatalError>,
+    stop: CancellationToken,
+) {
+    if let Err(error) = task.run(stop.clone()).await {
+        let why = muster_types::error::chain(&error);
+        let fatal = match error {
+            FormationError::Store(_) => FatalError::Store(why),
+            FormationError::Outdated(_) => FatalError::Machine(why),
+        };
+        fatal_sender.send(fatal).await.ok();
+    }
+    stop.cancelled().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// systemd killed nodes that were stopping in an orderly way.
+    #[test]
+    fn systemd_waits_longer_than_an_orderly_stop_takes() {
+        let unit = include_str!("../../../deploy/musterd.service");
+        let seconds = unit.lines().find_map(|line| line.strip_prefix("TimeoutStopSec="));
+        let timeout = Duration::from_secs(seconds.unwrap().parse().unwrap());
+        assert!(timeout > 2 * SHUTDOWN_TIMEOUT + Duration::from_secs(10), "{timeout:?}");
+    }
+
+    #[test]
+    fn systemd_waits_for_the_clock_and_keeps_the_node_when_a_unit_runs_out_of_memory() {
+        let unit = include_str!("../../../deploy/musterd.service");
+        assert!(
+            unit.lines()
+                .any(|line| line.starts_with("After=") && line.contains("time-sync.target"))
+        );
+        assert!(unit.lines().any(|line| line == "OOMPolicy=continue"));
+    }
+
+    #[test]
+    fn systemd_gives_up_only_after_code_78() {
+        let unit = include_str!("../../../deploy/musterd.service");
+        for wanted in ["Restart=always", "StartLimitIntervalSec=0", "RestartPreventExitStatus=78"] {
+            assert!(unit.lines().any(|line| line == wanted), "{wanted}");
+        }
+    }
+}

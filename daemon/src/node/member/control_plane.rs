@@ -1,0 +1,270 @@
+//! Tasks of a control-plane member: Raft and its controllers, etcd, the operator API.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_gossip::Gossip;
+use muster_init::units::etcd::dir::EtcdDir;
+use muster_init::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
+use muster_pki::identity::IdentityKey;
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{JoinedAs, MemberRuntime, MemberTasks};
+use crate::api::hello::neighbours::NeighbourGreeter;
+use crate::api::operator::{self, OperatorContext};
+use crate::audit::file as audit_file;
+use crate::config::{source, trial};
+use crate::etcd::restore::EtcdRestoreSource;
+use crate::etcd::snapshots::SnapshotController;
+use crate::etcd::unit::EtcdUnitController;
+use crate::etcd::{membership, peers};
+use crate::health::status::StatusWriter;
+use crate::machine::calls::NodeCalls;
+use crate::membership::{directory, founding, report};
+use crate::pki::operator_reset;
+use crate::pki::renewal::CertificateController;
+use crate::process::fatal::FatalError;
+use crate::raft::controllers::{checkpoint, cluster_time, feature_level, scrub, voters};
+use crate::raft::{self, RaftGroup, StartError};
+use crate::rollout::controller as rollout;
+use crate::rollout::observer::RolloutObserver;
+use crate::startup::prepare::PreparedNode;
+use crate::startup::state_dir::StateDir;
+use muster_state::feature_level::SUPPORTED;
+use muster_storage::{OpenError, StoreError};
+use muster_types::ClusterId;
+use muster_types::error::chain;
+
+/// Longest time by which a stalled disk delays the stop of a node whose group went back.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl MemberRuntime {
+    /// Starts a control-plane member's tasks.
+    pub(super) async fn control_plane(
+        self,
+        member_tasks: &mut MemberTasks,
+        joined_as: JoinedAs,
+        cluster: ClusterId,
+        gossip: &Gossip,
+    ) -> Result<(), FatalError> {
+        let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
+        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let (founding, founders) = match joined_as {
+            JoinedAs::Founder(founder) => (Some(founder.founding), Some(founder.voters)),
+            JoinedAs::Joiner => (None, None),
+        };
+        let start = raft::RaftStartOptions {
+            dir: state.raft(),
+            me: identity.node_id(),
+            cluster,
+            founders,
+            snapshot_every: raft::timing::SNAPSHOT_EVERY,
+        };
+        let running =
+            raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
+        let group = running.group.clone();
+        tasks.spawn("raft-watch", running.run(stop.clone()));
+        self.node_calls.disruptions.set_first_index(group.state().index());
+        self.status.set_group(Some(group.clone()));
+        compare_with_others(member_tasks, &group, &state);
+        follow_config(member_tasks, &group);
+        let MemberTasks { tasks, stop, .. } = member_tasks;
+        if let Some(founding) = founding {
+            let (group, stop) = (group.clone(), stop.clone());
+            tasks.spawn("founding", async move {
+                founding::run(founding, group, stop.clone()).await;
+                stop.cancelled().await;
+            });
+        }
+        tasks.spawn("voters", voters::run(group.clone(), stop.clone()));
+        let (operator_api, server_certificate) = watch::channel(None);
+        let certificates = CertificateController {
+            group: group.clone(),
+            me: identity.public_key(),
+            trust_store: self.trust_store.clone(),
+            operator_api,
+            status: self.status.clone(),
+        };
+        tasks.spawn("certificate", certificates.run(stop.clone()));
+        let (liveness, trust) = (gossip.liveness(), self.trust_store.clone());
+        tasks.spawn("directory", directory::run(group.clone(), liveness, trust, stop.clone()));
+        let binary = etcd.ok_or(FatalError::TaskExited("etcd"))?;
+        let unit =
+            EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
+        unit.start(member_tasks, &group, &self.status, &self.node_calls)?;
+        let files = MachineFiles { state, identity, audit: config.audit.file };
+        files.start(member_tasks, &group, &self.status);
+        let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+        tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
+        let neighbours = NeighbourGreeter {
+            endpoint: self.endpoint.clone(),
+            hello: self.hello,
+            hints: self.sources.hints(),
+            status: self.status.reader(),
+            group: group.clone(),
+        };
+        tasks.spawn("neighbours", neighbours.run(stop.clone()));
+        let observe = || RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
+        let (observer, fatal) = (observe(), fatal_sender.clone());
+        tasks.spawn("scrub", scrub::run(observe(), self.status.clone(), fatal, stop.clone()));
+        let context =
+            OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
+        let (context, port) = (Arc::new(context), self.operator_port);
+        tasks.spawn("rollout", rollout::run(Arc::clone(&context), observer, stop.clone()));
+        let serve = operator::serve(port, group, server_certificate, context, stop.clone());
+        tasks.spawn("operators", serve);
+        Ok(())
+    }
+}
+
+/// Starts the tasks that read the configuration in the state, and end its trials.
+fn follow_config(member_tasks: &mut MemberTasks, group: &RaftGroup) {
+    let MemberTasks { tasks, stop, config, .. } = member_tasks;
+    tasks.spawn("config", source::run(group.clone(), config.clone(), stop.clone()));
+    tasks.spawn("config-trial", trial::run(group.clone(), stop.clone()));
+}
+
+/// Starts the tasks that compare this node's log, its version, its clock and its replicated state with the others'.
+fn compare_with_others(member_tasks: &mut MemberTasks, group: &RaftGroup, state: &Arc<StateDir>) {
+    let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+    let watch = watch_raft(group.clone(), Arc::clone(state), fatal_sender.clone(), stop.clone());
+    tasks.spawn("raft-errors", watch);
+    let (state, fatal) = (Arc::clone(state), fatal_sender.clone());
+    tasks.spawn("feature-level", feature_level::run(group.clone(), state, fatal, stop.clone()));
+    tasks.spawn("cluster-time", cluster_time::run(group.clone(), stop.clone()));
+    tasks.spawn("checkpoints", checkpoint::propose(group.clone(), stop.clone()));
+    let fatal = fatal_sender.clone();
+    tasks.spawn("divergence", checkpoint::watch(group.clone(), fatal, stop.clone()));
+    tasks.spawn("agreement", checkpoint::log_agreement(group.clone(), stop.clone()));
+}
+
+/// Files by which the people at this machine and the node work together.
+struct MachineFiles {
+    state: Arc<StateDir>,
+    identity: Arc<IdentityKey>,
+    /// The file of the audit log.
+    audit: Option<PathBuf>,
+}
+
+impl MachineFiles {
+    fn start(self, member_tasks: &mut MemberTasks, group: &RaftGroup, status: &StatusWriter) {
+        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let state_dir = self.state.path().to_owned();
+        let resets = operator_reset::answer(state_dir, self.identity, group.clone(), stop.clone());
+        tasks.spawn("operator-reset", resets);
+        if let Some(path) = self.audit {
+            let source = audit_file::AuditSource::Replica(Box::new(group.clone()));
+            let run = audit_file::run(path, source, status.clone(), stop.clone());
+            tasks.spawn("audit-file", run);
+        }
+    }
+}
+
+/// Inputs of this node's etcd.
+struct EtcdParts {
+    binary: InstalledEtcdProgram,
+    etcd_dir: EtcdDir,
+    restore: Option<EtcdRestoreSource>,
+}
+
+impl EtcdParts {
+    /// Starts the unit and the controller of etcd's membership.
+    fn start(
+        self,
+        member_tasks: &mut MemberTasks,
+        group: &RaftGroup,
+        status: &StatusWriter,
+        node_calls: &NodeCalls,
+    ) -> Result<(), FatalError> {
+        let Self { binary, etcd_dir, restore } = self;
+        let MemberTasks { tasks, stop, stop_etcd, .. } = member_tasks;
+        let (handle, owner) = EtcdUnit::new(etcd_dir.clone(), policy())
+            .map_err(|error| FatalError::start("open a port for etcd's connections", error))?;
+        node_calls.add_log(etcd::NAME, handle.log());
+        let (run, last_handle) = (owner.run(stop_etcd.clone()), handle.clone());
+        tasks.spawn("etcd", async move {
+            // Without a handle it would stop with its controllers.
+            let _handle = last_handle;
+            Box::pin(run).await;
+        });
+        let follow = peers::run(group.clone(), handle.clone(), status.reader(), stop.clone());
+        tasks.spawn("etcd-peers", follow);
+        let check =
+            peers::check_histories(group.clone(), handle.history_checks(), stop_etcd.clone());
+        tasks.spawn("etcd-histories", check);
+        let unit = EtcdUnitController {
+            group: group.clone(),
+            binary,
+            etcd_dir,
+            handle,
+            restore,
+            unit: status.register_unit(etcd::NAME),
+            orders: node_calls.orders.watch(etcd::NAME),
+            status: status.clone(),
+        };
+        tasks.spawn("etcd-unit", unit.run(stop.clone()));
+        let paths = Arc::clone(&node_calls.disruptions.paths);
+        let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
+        tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
+        let run = membership::run(group.clone(), status.clone(), stop.clone());
+        tasks.spawn("etcd-membership", run);
+        Ok(())
+    }
+}
+
+/// Converts a start error of Raft. A rejected directory and data of a newer version are machine
+/// errors; others are store errors.
+pub(super) fn raft_start_error(error: &StartError) -> FatalError {
+    match error {
+        StartError::Open(
+            OpenError::Directory(_)
+            | OpenError::Store(StoreError::Newer { .. } | StoreError::SnapshotTooLarge { .. }),
+        ) => FatalError::Machine(chain(error)),
+        StartError::Open(OpenError::Store(_))
+        | StartError::Config(_)
+        | StartError::Core(_)
+        | StartError::Panicked => FatalError::Store(chain(error)),
+    }
+}
+
+/// Stops the node when Raft has failed, or its group went back: a node that cannot write, or that has
+/// other data than its leader, must not serve. If the cause is a feature level that this build does not
+/// support, the task `feature-level` does it.
+async fn watch_raft(
+    group: RaftGroup,
+    state: Arc<StateDir>,
+    fatal_sender: mpsc::Sender<FatalError>,
+    stop: CancellationToken,
+) {
+    let mut metrics = group.metrics();
+    let mut rollback = None;
+    let fatal = tokio::select! {
+        biased;
+        () = stop.cancelled() => None,
+        why = group.wait_for_rollback() => {
+            rollback = Some(why.clone());
+            let advice = StateDir::newer_data_advice(state.path());
+            Some(FatalError::Machine(format!("{why}\n{advice}")))
+        }
+        failed = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
+            let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
+            why.map(|why| FatalError::Store(why.to_string()))
+        }
+    };
+    if let Some(why) = rollback {
+        let record = spawn_blocking(move || state.record_newer_data(&why));
+        if let Ok(Ok(Err(error))) = timeout(RECORD_TIMEOUT, record).await {
+            warn!(error = chain(&error), "cannot record that this node must stay off");
+        }
+    }
+    let is_supported = group.state().feature_level() <= SUPPORTED;
+    if let Some(fatal) = fatal.filter(|_| !stop.is_cancelled() && is_supported) {
+        fatal_sender.send(fatal).await.ok();
+    }
+    stop.cancelled().await;
+}

@@ -1,0 +1,17 @@
+//! The `musterd` process: arguments, log, clock, tasks and exit codes.
+
+pub mod allocator;
+pub mod args;
+pub mod clock;
+#[cfg(test)]
+mod clock_recovery;
+pub(crate) mod clock_steps;
+pub mod core_dump;
+pub mod fatal;
+pub mod log_output;
+pub mod open_files;
+pub mod restart;
+pub mod tasks;
+pub mod throttle;
+pub(crate) mod tick;
+pub(crate) mod version;

@@ -1,0 +1,11 @@
+//! Rollouts: the leader's controller, and the disruptions that each node carries out.
+
+pub mod controller;
+pub mod disruptions;
+pub(crate) mod drain_preview;
+pub mod fleet_lock;
+pub mod hooks;
+pub mod observer;
+pub(crate) mod orders;
+pub mod slot_request;
+pub mod user_check;

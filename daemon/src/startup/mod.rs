@@ -1,0 +1,6 @@
+//! The start of a node: its checks, ports, paths and state directory.
+
+pub mod node_paths;
+pub mod ports;
+pub mod prepare;
+pub mod state_dir;

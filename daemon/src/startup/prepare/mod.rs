@@ -1,0 +1,483 @@
+//! Checks the configuration, the machine and the state directory before anything is started or
+//! changed. A problem found here gives one clear error and exit code 78. Starts nothing.
+
+mod addresses;
+mod config_file;
+pub mod identity;
+mod mounts;
+mod name;
+mod ports;
+mod token;
+mod wait;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_config::{KubernetesConfig, NodeConfig};
+use muster_init::facts;
+use muster_init::units::etcd;
+use muster_init::units::etcd::dir::EtcdDir;
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::preflight;
+use muster_pki::authority::ImportError;
+use muster_pki::identity::IdentityKey;
+use muster_types::Role;
+use muster_types::address::is_one_machine;
+use tracing::warn;
+
+pub use addresses::AddressSelection;
+pub use identity::BirthPromises;
+pub use token::NodeToken;
+pub use wait::{StartupBlocker, wait};
+
+use self::config_file::{ConfigFile, Configured};
+use self::name::{NameChoice, NameSources};
+use crate::etcd::restore::{self, EtcdRestoreSource};
+use crate::membership::file::NodeMembership;
+use crate::pki::imported_authorities;
+use crate::process::args::Args;
+use crate::process::clock;
+use crate::process::fatal::FatalError;
+use crate::rollout::disruptions::upgrade::etcd_of_releases;
+use crate::startup::node_paths::{NodePaths, config_dir};
+use crate::startup::state_dir::StateDir;
+
+/// A node that passed all checks and can be started.
+#[derive(Debug)]
+pub struct PreparedNode {
+    /// Effective configuration of this node.
+    pub config: NodeConfig,
+    /// SHA-256 of the configuration document.
+    pub digest: [u8; 32],
+    /// Token of the configuration.
+    pub token: NodeToken,
+    /// The part of the configuration that decides the role.
+    pub role_origin: String,
+    /// This node's key.
+    pub identity: Arc<IdentityKey>,
+    /// Promises that this node made at births.
+    pub promises: BirthPromises,
+    /// State directory, locked.
+    pub state: Arc<StateDir>,
+    /// Membership on disk. `None` until this node belongs to a cluster.
+    pub membership: Option<NodeMembership>,
+    /// Addresses to bind and to announce.
+    pub addresses: AddressSelection,
+    /// etcd binary. `None` on workers.
+    pub etcd: Option<etcd::InstalledEtcdProgram>,
+    /// Snapshot that etcd must still be started from.
+    pub restore_etcd: Option<EtcdRestoreSource>,
+    pub paths: NodePaths,
+}
+
+impl PreparedNode {
+    /// Returns the fields that must be equal on every founder: the configuration's birth fields,
+    /// and the snapshot that etcd is restored from.
+    pub fn birth_fields(&self) -> BTreeMap<String, String> {
+        let mut fields = self.config.birth_fields();
+        fields.insert("machine.token".to_owned(), self.token.id.to_string());
+        fields.extend(imported_authorities::birth_fields(&self.config));
+        if let Some(EtcdRestoreSource { digest, .. }) = &self.restore_etcd {
+            fields.insert("--restore-etcd (SHA-256)".to_owned(), digest.to_string());
+        }
+        fields
+    }
+}
+
+/// A checked start. The state directory has not been changed yet.
+#[derive(Debug)]
+pub struct CheckedStartup {
+    config: NodeConfig,
+    digest: [u8; 32],
+    token: NodeToken,
+    role_origin: String,
+    addresses: AddressSelection,
+    etcd: Option<etcd::InstalledEtcdProgram>,
+    state_dir: PathBuf,
+    membership: Option<NodeMembership>,
+    restore_etcd: Option<EtcdRestoreSource>,
+    /// The host name or given name, if a member keeps another one.
+    ignored_name: Option<String>,
+    /// Reason why etcd cannot start yet.
+    etcd_problem: Option<String>,
+    config_file: PathBuf,
+}
+
+/// Returns the state directory of the node that runs on this machine.
+pub fn state_dir(args: &Args) -> Result<PathBuf, FatalError> {
+    if let Some(given) = &args.state_dir {
+        return Ok(given.clone());
+    }
+    let file = ConfigFile::read(&args.config)?;
+    let given = args.name.clone().or(file.hostname()?);
+    file.state_dir(&NameSources { given, host: facts::hostname() })
+}
+
+/// Checks everything and changes nothing. Waits for nothing: see the module `wait`. With `--check`, leaves the ports
+/// and etcd to [`CheckedStartup::check_machine`].
+pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
+    let file = ConfigFile::read(&args.config)?;
+    let sources = NameSources { given: args.name.or(file.hostname()?), host: facts::hostname() };
+    let state_dir = match args.state_dir {
+        Some(given) => given,
+        None => file.state_dir(&sources)?,
+    };
+    check_state_dir(&state_dir)?;
+    let mut membership = load_membership(&state_dir)?;
+    // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
+    if !clock::now_millis().is_plausible() && (membership.is_some() || args.check) {
+        return Err(StartupBlocker::Awaited(
+            "the right time: this machine's clock shows a date before this version was built, so no \
+             certificate would be valid; set it with `date` or NTP"
+                .to_owned(),
+        ));
+    }
+    let known = identity::load(&state_dir, membership.is_some())?;
+    let registered = known.as_ref().zip(membership.as_ref());
+    let registered = registered.and_then(|((me, _), mine)| mine.name_of(&me.node_id()));
+    let (name, ignored_name) = match sources.choose(registered)? {
+        NameChoice::Use(name) => (name, None),
+        NameChoice::Keep(name, ignored) => (name, Some(ignored)),
+        NameChoice::Wait(condition) => return Err(StartupBlocker::Awaited(condition)),
+    };
+    let Configured { config, token, role_origin } = file.effective(&name)?;
+    if let Some(membership) = &membership {
+        check_membership(membership, &state_dir, &config, &role_origin)?;
+    } else {
+        check_authorities(&config)?;
+    }
+    let token = match token {
+        Ok(token) => NodeToken::usable(token, membership.as_mut()),
+        // A founder without a certificate may still have to commit the founding, with the token.
+        Err(problems) => match membership.as_ref().filter(|known| known.certificate().is_some()) {
+            Some(known) => NodeToken::unusable(known, file.describe(&problems)),
+            None => return Err(file.invalid(problems).into()),
+        },
+    };
+    let member = known.as_ref().map(|(me, _)| me.node_id()).zip(membership.as_ref());
+    let addresses = addresses::choose(args.address, &config, member)?;
+    let (mut etcd, mut etcd_problem) = (None, None);
+    let has_etcd = config.role == Role::ControlPlane;
+    if !args.check {
+        let busy = check_ports(&addresses, &config, &state_dir, membership.is_some())?;
+        etcd =
+            has_etcd.then(|| find_etcd(&config, &state_dir, membership.is_some())).transpose()?;
+        etcd_problem = busy.or_else(|| version_problem(etcd.as_ref()?, &state_dir));
+    }
+    let digest = file.digest();
+    let given = args.restore_etcd.filter(|_| has_etcd);
+    let restore_etcd = restore::check(&state_dir, given.as_deref(), membership.is_some())?;
+    Ok(CheckedStartup {
+        config,
+        digest,
+        token,
+        role_origin,
+        addresses,
+        etcd,
+        state_dir,
+        membership,
+        restore_etcd,
+        ignored_name,
+        etcd_problem,
+        config_file: args.config,
+    })
+}
+
+fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
+    if let Some(point) = mounts::missing(path) {
+        return Err(StartupBlocker::Unmounted(format!(
+            "the mount of {}, which the state directory needs; mount it, or remove it from /etc/fstab",
+            point.display()
+        )));
+    }
+    StateDir::check(path).map_err(StartupBlocker::Fatal)
+}
+
+/// Checks that this user can write to the state directory, or create it.
+fn check_writable(path: &Path) -> Result<(), FatalError> {
+    let existing = path.ancestors().find(|above| above.exists()).unwrap_or(path);
+    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).map_err(|error| {
+        let error = std::io::Error::from(error);
+        let problem = format!(
+            "cannot write to {}: {error}; give another with --state-dir",
+            existing.display()
+        );
+        FatalError::state(path, problem, &error)
+    })
+}
+
+fn check_authorities(config: &NodeConfig) -> Result<(), StartupBlocker> {
+    imported_authorities::check(config, clock::now_millis()).map_err(|(section, error)| {
+        let (why, remedy) =
+            (muster_types::error::chain(&error), "remove it to get a new authority");
+        if matches!(error, ImportError::Validity) {
+            StartupBlocker::Awaited(format!(
+                "the right time, or another {section}: {why}; if `date` is right, {remedy}"
+            ))
+        } else {
+            FatalError::Machine(format!("{section}: {why}; {remedy}")).into()
+        }
+    })
+}
+
+/// Checks the ports of a node that starts. Returns the problem that keeps only etcd from starting.
+fn check_ports(
+    addresses: &AddressSelection,
+    config: &NodeConfig,
+    state_dir: &Path,
+    is_member: bool,
+) -> Result<Option<String>, StartupBlocker> {
+    StateDir::check_not_in_use(state_dir)?;
+    let refuse = |problem: &ports::PortProblem| {
+        if problem.may_pass() {
+            StartupBlocker::Awaited(problem.to_string())
+        } else {
+            StartupBlocker::Fatal(cannot_listen(problem))
+        }
+    };
+    // A node that starts waits for its own busy ports later: see `crate::startup::ports`.
+    if let Some(problem) = ports::problems(addresses.bind).find(|problem| !problem.is_busy()) {
+        return Err(refuse(&problem));
+    }
+    let etcd = match config.role {
+        Role::ControlPlane => ports::etcd_problems(addresses.first.local).next(),
+        Role::Worker => None,
+    };
+    match etcd {
+        // Raft needs this member, also without its etcd. The unit tries again to start it.
+        Some(problem) if problem.is_busy() && is_member => Ok(Some(problem.to_string())),
+        Some(problem) => Err(refuse(&problem)),
+        None => Ok(None),
+    }
+}
+
+fn cannot_listen(problem: &ports::PortProblem) -> FatalError {
+    FatalError::Machine(format!("cannot listen on {problem}"))
+}
+
+impl CheckedStartup {
+    /// Logs what does not keep this node from starting, but needs an operator.
+    pub fn log_warnings(&self) {
+        if StateDir::is_volatile(&self.state_dir) {
+            warn!(path = %self.state_dir.display(), "the state directory is in memory; after a reboot this machine is a new node");
+        }
+        self.log_swap();
+        if let Some(ignored) = &self.ignored_name {
+            warn!(name = %self.config.name, ignored, "a member keeps its name");
+        }
+        if let Some(problems) = &self.token.problems {
+            warn!(problems, "machine.token is not usable; this member needs it only to join again");
+        }
+        // No error: a member with such a file must still start after an upgrade.
+        for entry in &self.config.discovery.static_peers {
+            if entry.parse().is_ok_and(|peer: SocketAddr| !is_one_machine(peer.ip())) {
+                warn!(
+                    entry,
+                    "an entry of machine.discovery.static is ignored; name the address of one node"
+                );
+            }
+        }
+        if let Some(problem) = &self.etcd_problem {
+            warn!(problem, "etcd cannot start yet");
+        }
+    }
+
+    fn log_swap(&self) {
+        if let Some(problem) =
+            self.config.kubernetes.as_ref().and_then(|_| preflight::swap_warning())
+        {
+            warn!(problem, "this machine has swap");
+        }
+    }
+
+    /// Checks the ports, etcd and the needs of Kubernetes, for `--check`. The error has all problems.
+    pub fn check_machine(&self) -> Result<(), FatalError> {
+        let mut problems = self.port_problems();
+        if self.config.role == Role::ControlPlane {
+            problems.extend(
+                match find_etcd(&self.config, &self.state_dir, self.membership.is_some()) {
+                    Ok(found) => version_problem(&found, &self.state_dir).map(FatalError::Machine),
+                    Err(refusal) => Some(refusal.into_fatal()),
+                },
+            );
+        }
+        problems.extend(self.check_kubernetes().err());
+        // A check that passes logs it with the other warnings.
+        if !problems.is_empty() {
+            self.log_swap();
+        }
+        problems.extend(check_writable(&self.state_dir).err());
+        if problems.len() > 1 {
+            let lines: Vec<_> = problems.iter().map(FatalError::operator_message).collect();
+            return Err(FatalError::Machine(lines.join("\n")));
+        }
+        // A single problem keeps its exit code.
+        problems.pop().map_or(Ok(()), Err)
+    }
+
+    /// Returns the ports of this node and of its etcd that cannot be bound.
+    fn port_problems(&self) -> Vec<FatalError> {
+        // The ports of a running node are in use by itself.
+        if StateDir::check_not_in_use(&self.state_dir).is_err() {
+            return Vec::new();
+        }
+        let mut all: Vec<_> = ports::problems(self.addresses.bind).collect();
+        if self.config.role == Role::ControlPlane {
+            all.extend(ports::etcd_problems(self.addresses.first.local));
+        }
+        // Another cause, such as a missing address, is the same for all ports.
+        let other = all.iter().find(|problem| !problem.is_busy());
+        all.iter().filter(|problem| problem.is_busy()).chain(other).map(cannot_listen).collect()
+    }
+
+    /// Checks the machine for Kubernetes, for `--check`. A node that starts waits instead: the cluster needs it
+    /// without Kubernetes too.
+    fn check_kubernetes(&self) -> Result<(), FatalError> {
+        let Some(KubernetesConfig { binaries, network, cri_socket, .. }) = &self.config.kubernetes
+        else {
+            return Ok(());
+        };
+        let host = KubernetesHost::inspect(binaries, &StateDir::kubernetes_in(&self.state_dir))
+            .with_cri_socket(cri_socket.clone());
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(FatalError::Runtime)?;
+        let mut problems = runtime.block_on(preflight::problems(
+            &host,
+            self.config.role,
+            network,
+            self.addresses.first.local,
+        ));
+        let address = self.addresses.first.local;
+        problems.extend(runtime.block_on(preflight::lesser_problems(&host, network, address)));
+        if StateDir::check_not_in_use(&self.state_dir).is_ok() {
+            problems.extend(preflight::port_problems(self.config.role, network));
+            problems.extend(muster_kubernetes::dns::port_problem(network));
+        }
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(FatalError::Machine(format!(
+            "this machine cannot run Kubernetes:\n  {}",
+            problems.join("\n  ")
+        )))
+    }
+
+    /// Opens the state directory. The first start creates it and the node's identity.
+    pub fn open(self) -> Result<PreparedNode, FatalError> {
+        let Self {
+            config,
+            digest,
+            token,
+            role_origin,
+            addresses,
+            etcd,
+            state_dir,
+            membership,
+            restore_etcd,
+            ..
+        } = self;
+        let state = Arc::new(StateDir::open(&state_dir)?);
+        let (identity, promises) = identity::open(&state, membership.is_some())?;
+        if let Some(membership) = &membership {
+            NodeToken::store_id(membership, &state);
+        } else {
+            restore::persist(&state, &promises.record, restore_etcd.as_ref())?;
+        }
+        let identity = Arc::new(identity);
+        let paths = NodePaths {
+            state_dir: state.path().to_owned(),
+            config_dir: config_dir(&self.config_file),
+            etcd: config.etcd.binary.clone(),
+            kubernetes: config.kubernetes.as_ref().map(|kubernetes| kubernetes.binaries.clone()),
+        };
+        Ok(PreparedNode {
+            config,
+            digest,
+            token,
+            role_origin,
+            identity,
+            promises,
+            state,
+            membership,
+            addresses,
+            etcd,
+            restore_etcd,
+            paths,
+        })
+    }
+}
+
+/// Returns the reason why this etcd must not run on the data of this node. The unit checks it again
+/// before each start.
+fn version_problem(etcd: &etcd::InstalledEtcdProgram, state_dir: &Path) -> Option<String> {
+    let dir = EtcdDir::new(StateDir::etcd_in(state_dir));
+    // The unit reports a damaged record.
+    let last = dir.newest_record().ok().flatten()?;
+    let checked = etcd::check_version(etcd.version, last.version, last.agreed_version);
+    checked.err().map(|error| format!("{}: {error}", etcd.path.display()))
+}
+
+/// Finds etcd and runs it to get its version. A member's etcd may just be replaced by a newer one.
+fn find_etcd(
+    config: &NodeConfig,
+    state_dir: &Path,
+    is_member: bool,
+) -> Result<etcd::InstalledEtcdProgram, StartupBlocker> {
+    let (running, others) = etcd_of_releases(state_dir);
+    let locate = |path: Option<&Path>| etcd::locate_blocking(etcd::EtcdProgram::Etcd, path);
+    let fits = |found: &etcd::InstalledEtcdProgram| version_problem(found, state_dir).is_none();
+    let found = locate(running.or_else(|| config.etcd.binary.clone()).as_deref());
+    // `musterd` can fall back after all members have agreed on the newer etcd. etcd cannot.
+    if found.as_ref().is_ok_and(|found| !fits(found))
+        && let Some(other) = others.iter().filter_map(|path| locate(Some(path)).ok()).find(fits)
+    {
+        return Ok(other);
+    }
+    found.map_err(|error| {
+        let why = muster_types::error::chain(&error);
+        if error.is_transient() || (is_member && error.is_absent()) {
+            StartupBlocker::Awaited(format!("etcd: {why}"))
+        } else if error.is_absent() {
+            StartupBlocker::Fatal(FatalError::Missing(why))
+        } else {
+            StartupBlocker::Fatal(FatalError::Machine(why))
+        }
+    })
+}
+
+/// Loads the membership from the state directory.
+fn load_membership(dir: &Path) -> Result<Option<NodeMembership>, FatalError> {
+    NodeMembership::load(&StateDir::membership_in(dir))
+        .map_err(|error| FatalError::state(dir, muster_types::error::chain(&error), &error))
+}
+
+/// Checks the membership against the configuration.
+fn check_membership(
+    membership: &NodeMembership,
+    dir: &Path,
+    config: &NodeConfig,
+    role_origin: &str,
+) -> Result<(), FatalError> {
+    let problem = |problem: String| FatalError::StateDir { path: dir.to_owned(), problem };
+    if membership.cluster_name != config.cluster.name {
+        return Err(problem(format!(
+            "it belongs to the cluster {:?} ({}), but the configuration names {:?}; use the right \
+             configuration, or another --state-dir",
+            membership.cluster_name,
+            membership.cluster_id.short(),
+            config.cluster.name
+        )));
+    }
+    if membership.role != config.role {
+        return Err(problem(format!(
+            "this node is a member as {}, but the configuration makes it a {}: {role_origin}; a node \
+             keeps its role, so correct the configuration",
+            membership.role, config.role
+        )));
+    }
+    Ok(())
+}
