@@ -5,6 +5,7 @@ pub mod disruptions;
 pub(crate) mod drain_preview;
 pub mod fleet_lock;
 pub mod hooks;
+pub(crate) mod kubernetes_upgrade;
 pub mod observer;
 pub(crate) mod orders;
 pub mod slot_request;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::api::nodes::{self, CordonOwner, NodeSummary};
 use muster_kubernetes::spec::KeyFile;
-use muster_kubernetes::units::{RunningUnit, skew_warnings};
+use muster_kubernetes::units::skew_warnings;
 use muster_messages::hello::NodeRole;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::{ClusterState, Member};
@@ -19,6 +19,7 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::CallContext;
 use crate::pki::kubernetes_keys::NOT_ENABLED;
+use crate::rollout::kubernetes_upgrade::running_units;
 
 /// Time limit for the list of Nodes. With that of the nodes' own answers it is less than an operator waits.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -145,16 +146,6 @@ fn may_serve_api(node: &wire::KubernetesNode) -> bool {
         |unit: &wire::KubernetesUnit| unit.name == API_SERVER && unit.waiting_for.is_empty();
     node.role() == NodeRole::ControlPlane
         && (!node.unreachable.is_empty() || node.units.iter().any(is_ready))
-}
-
-pub(super) fn running_units(nodes: &[wire::KubernetesNode]) -> Vec<RunningUnit<'_>> {
-    let units = nodes.iter().flat_map(|node| {
-        node.units.iter().filter_map(|unit| {
-            let version = unit.version.parse().ok()?;
-            Some(RunningUnit { node: &node.name, name: &unit.name, version })
-        })
-    });
-    units.collect()
 }
 
 fn object_message(summary: NodeSummary) -> wire::NodeObject {

@@ -21,6 +21,7 @@ use super::context::{CallContext, refusal_status};
 use super::overlapping_calls::{EarlierCalls, removal_subject};
 use crate::process::clock;
 use crate::raft::grpc_status::unavailable;
+use crate::rollout::controller::MemberOperations;
 
 /// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
 /// members must also have been connected for 5 s (etcd's `HealthInterval`).

@@ -5,29 +5,42 @@ mod safeguards;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_gossip::LivenessView;
 use muster_state::command::{RemoveMember, RolloutStep, StepRollout};
 use muster_state::rollout::{
     Rollout, RolloutDecision, RolloutObservation, RolloutPhase, next_step,
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome};
-use muster_types::NodeId;
 use muster_types::error::chain;
+use muster_types::{NodeId, NodeName};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
+use tonic::{Code, Status};
 use tracing::{debug, info};
 
 use self::safeguards::Safeguards;
-use crate::api::operator::OperatorContext;
 use crate::raft::{GroupError, RaftGroup};
 use crate::rollout::observer::{RolloutObserver, relevant};
 
 /// Interval between two observations.
 const INTERVAL: Duration = Duration::from_millis(250);
 
+/// Operations that the controller shares with the operator API.
+pub trait MemberOperations: Send + Sync {
+    /// Returns the liveness of the members, as gossip has it now.
+    fn liveness(&self) -> LivenessView;
+
+    /// Removes a node. Returns its name.
+    fn remove(
+        &self,
+        state: &ClusterState,
+        remove: RemoveMember,
+    ) -> impl Future<Output = Result<NodeName, Status>> + Send;
+}
+
 /// Runs until `stop`. A reset removes its node through `operators`, as `node remove` does.
 pub async fn run(
-    operators: Arc<OperatorContext>,
+    operators: Arc<impl MemberOperations>,
     observer: RolloutObserver,
     stop: CancellationToken,
 ) {
@@ -107,7 +120,7 @@ impl Plan {
 /// Observes the nodes and decides. `None` without a rollout.
 async fn decide(
     group: &RaftGroup,
-    operators: &OperatorContext,
+    operators: &impl MemberOperations,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
 ) -> Result<Option<Plan>, GroupError> {
@@ -123,7 +136,7 @@ async fn decide(
 /// Makes the steps that one observation allows. Returns true if there was one.
 async fn proceed(
     group: &RaftGroup,
-    operators: &OperatorContext,
+    operators: &impl MemberOperations,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
 ) -> Result<bool, GroupError> {
@@ -157,7 +170,7 @@ async fn proceed(
 /// Removes the node of a reset. A refusal pauses the rollout; a failure that may pass does so after the deadline.
 async fn remove(
     group: &RaftGroup,
-    operators: &OperatorContext,
+    operators: &impl MemberOperations,
     Plan { state, rollout, .. }: &Plan,
     node: NodeId,
 ) -> Result<bool, GroupError> {
@@ -180,7 +193,7 @@ async fn remove(
 
 /// Commits a step, or the one that the safeguards put in its place. Returns true if the rollout has changed.
 async fn commit(
-    operators: &OperatorContext,
+    operators: &impl MemberOperations,
     observer: &mut RolloutObserver,
     safeguards: &mut Safeguards,
     Plan { state, rollout, .. }: &Plan,
