@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The highest level that this version supports.
-const RELEASED: FeatureLevel = FeatureLevel(4);
+const RELEASED: FeatureLevel = FeatureLevel(5);
 
 /// The level of [`Command::RecordEvent`].
 pub const EVENTS: FeatureLevel = FeatureLevel(3);
