@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use muster_gossip::LivenessView;
 use muster_init::units::etcd::client::CallErrorKind;
 use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
@@ -33,6 +34,16 @@ const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limit to learn whether a failed removal must begin again. Without a leader, its own error is the better one.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl MemberOperations for OperatorContext {
+    fn liveness(&self) -> LivenessView {
+        self.liveness()
+    }
+
+    async fn remove(&self, state: &ClusterState, remove: RemoveMember) -> Result<NodeName, Status> {
+        self.remove(state, remove).await
+    }
+}
 
 impl OperatorContext {
     pub(super) async fn remove_node(
