@@ -91,7 +91,7 @@ pub(crate) fn check(name: &str, next: &str, findings: Result<Vec<String>, String
     wire::Check { name: name.to_owned(), passed, detail, unknown, warning: false, next }
 }
 
-fn etcd_unreachable(status: wire::EtcdStatusReply) -> Vec<String> {
+pub(crate) fn etcd_unreachable(status: wire::EtcdStatusReply) -> Vec<String> {
     let findings = status.members.into_iter().filter_map(|member| {
         // An alarm is an answer, and another check reports it.
         let errors: Vec<_> =
@@ -277,7 +277,7 @@ fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<
 mod tests {
     use muster_state::fixtures::{TestReplica, id, remove, report};
     use muster_state::{Command, StateCheckpoint};
-    use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
+    use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY, UNITS};
 
     use super::*;
 

@@ -13,7 +13,7 @@ use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
 use crate::health::checks::{
     SAME_DATA, check, connectivity, consistency, copied_identities, differing_lists, diverged,
-    mark_comparisons_unknown, outside_etcd, unit_check, unreachable, waiting,
+    etcd_unreachable, mark_comparisons_unknown, outside_etcd, unit_check, unreachable, waiting,
 };
 use crate::health::warnings::HealthInputs;
 use crate::process::clock::cluster_now;

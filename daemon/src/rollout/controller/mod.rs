@@ -67,7 +67,7 @@ pub async fn run(
             match stop
                 .run_until_cancelled(Box::pin(proceed(
                     &group,
-                    &operators,
+                    &*operators,
                     &mut observer,
                     &mut safeguards,
                 )))
