@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Muster as README says on a virtual Debian machine with systemd, and upgrades a package with the driver for
+# Installs Muster as the guide says on a virtual Debian machine with systemd, and upgrades a package with the driver for
 # apt and a real reboot. The machine is emulated and has no network. Needs root and a build; soak.sh runs it.
 set -euo pipefail
 cd "$(dirname "$0")/.."

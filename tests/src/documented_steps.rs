@@ -1,35 +1,38 @@
-//! The commands of docs/guide/operations.md and README.md, executed by tests exactly as written.
+//! The commands of the guide, executed by tests exactly as written.
 
 use anyhow::{Result, ensure};
 
 use crate::LabCluster;
 use crate::ctl::{CommandOutput, output_of};
 
-const OPERATIONS_GUIDE: &str = include_str!("../../docs/guide/operations.md");
-const README: &str = include_str!("../../README.md");
+const TROUBLESHOOTING: &str = include_str!("../../docs/guide/troubleshooting.md");
+const DIAGNOSTICS: &str = include_str!("../../docs/guide/diagnostics.md");
 
-/// Returns the commands of `musterctl` in the README's table "Without SSH", without the program's name.
+/// Returns the commands of `musterctl` in the guide's table "Without SSH", without the program's name.
 pub fn commands_without_ssh() -> Result<Vec<String>> {
-    let section = README.split_once("\n### Without SSH\n").map_or("", |(_, rest)| rest);
+    let section = DIAGNOSTICS.split_once("\n## Without SSH\n").map_or("", |(_, rest)| rest);
     let section = section.split("\n## ").next().unwrap_or_default();
     let command = |line: &str| {
         let cell = line.strip_prefix("| `")?.rsplit_once("| `musterctl ")?.1;
         Some(cell.trim_end_matches("` |").to_owned())
     };
     let commands: Vec<_> = section.lines().filter_map(command).collect();
-    ensure!(commands.len() > 15, "the README's table was not understood: {commands:?}");
+    ensure!(commands.len() > 15, "the guide's table was not understood: {commands:?}");
     Ok(commands)
 }
 
-/// Returns the commands under a heading of "What to do when", one per line, without their comments.
+/// Returns the commands under a troubleshooting heading, one per line, without their comments.
 pub fn commands_under(heading: &str) -> Result<Vec<String>> {
-    let begin = format!("\n**{heading}");
-    let found = OPERATIONS_GUIDE.split_once(&begin).map(|(_, rest)| rest);
-    let section = found.and_then(|rest| rest.split("\n\n**").next()).unwrap_or_default();
+    let begin = format!("\n### {heading}\n");
+    let found = TROUBLESHOOTING.split_once(&begin).map(|(_, rest)| rest);
+    let section = found.and_then(|rest| rest.split("\n#").next()).unwrap_or_default();
     let command = |line: &str| line.strip_prefix("    ").map(str::to_owned);
     let bare = |line: String| line.split("  #").next().unwrap_or_default().trim().to_owned();
     let commands: Vec<_> = section.lines().filter_map(command).map(bare).collect();
-    ensure!(!commands.is_empty(), "docs/guide/operations.md has no commands under {heading:?}");
+    ensure!(
+        !commands.is_empty(),
+        "docs/guide/troubleshooting.md has no commands under {heading:?}"
+    );
     Ok(commands)
 }
 

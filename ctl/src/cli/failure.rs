@@ -9,7 +9,7 @@ use crate::client::CallError;
 use crate::context::ContextError;
 use crate::files::FileError;
 
-/// Exit code of a failed command. `docs/guide/cli.md` lists them.
+/// Exit code of a failed command. `docs/reference/output.md` lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum ExitCode {

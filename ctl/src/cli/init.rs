@@ -301,7 +301,7 @@ impl Render for InitView {
             ),
         };
         let kubernetes = if self.has_kubernetes {
-            ", then musterctl kubeconfig\n\nBefore step 2, prepare the machines: docs/guide/kubernetes.md.\n\
+            ", then musterctl kubeconfig\n\nBefore step 2, prepare the machines: docs/guide/install.md.\n\
              Keep a copy of node.yaml: a snapshot of etcd needs its encryption key."
         } else {
             ""

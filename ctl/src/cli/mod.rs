@@ -35,6 +35,8 @@ mod parse;
 mod pki;
 mod probe;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod release;
 mod rollout;
 mod service;
@@ -435,19 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_and_option_is_documented() {
-        fn check(command: &clap::Command, manual: &str) {
-            for argument in command.get_arguments() {
-                if let Some(long) = argument.get_long().filter(|l| !["help", "version"].contains(l))
-                {
-                    assert!(manual.contains(&format!("--{long}")), "--{long} is not in the manual");
-                }
-            }
-            for below in command.get_subcommands() {
-                assert!(manual.contains(below.get_name()), "{below} is not in the manual");
-                check(below, manual);
-            }
-        }
-        check(&Cli::command(), include_str!("../../../docs/guide/cli.md"));
+    fn the_reference_has_every_command_and_option() {
+        reference::assert_up_to_date(Cli::command());
     }
 }

@@ -1,4 +1,4 @@
-//! Fatal errors of `musterd`, and the exit code of each (listed in docs/guide/cli.md).
+//! Fatal errors of `musterd`, and the exit code of each (listed in docs/reference/musterd.md).
 
 use std::error::Error;
 use std::io::{self, ErrorKind};

@@ -177,7 +177,7 @@ mod tests {
         }
     }
 
-    const GUIDE: &str = "../../docs/guide/cli.md";
+    const GUIDE: &str = "../../docs/reference/roles.md";
     const REGENERATE: &str = "MUSTER_BLESS=1 cargo test --workspace --lib permissions";
 
     /// The table of calls, roles and scopes in the guide.

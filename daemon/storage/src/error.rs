@@ -10,7 +10,7 @@ use openraft::AnyError;
 
 use crate::codec::RecordDecodeError;
 
-/// Advice for a node whose files cannot be trusted any more (docs/guide/operations.md).
+/// Advice for a node whose files cannot be trusted any more (docs/guide/troubleshooting.md).
 pub const REINITIALISE: &str = "this node must be re-initialised: remove it from its cluster \
     (`musterctl node remove NAME`), move its state directory away and start it again";
 

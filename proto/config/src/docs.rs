@@ -1,4 +1,4 @@
-//! The generated parts of `docs/guide/config.md`, and the test that they are up to date.
+//! The generated parts of `docs/reference/config.md`, and the test that they are up to date.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -8,7 +8,7 @@ use super::{
     RestartTarget,
 };
 
-const GUIDE: &str = "../../docs/guide/config.md";
+const GUIDE: &str = "../../docs/reference/config.md";
 const REGENERATE: &str = "MUSTER_BLESS=1 cargo test -p muster-config docs";
 
 fn table(schema: &ConfigSchema) -> String {

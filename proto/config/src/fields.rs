@@ -2,7 +2,7 @@
 //! configuration.
 //!
 //! The reader, the effective config, the rules for patches, the JSON Schema, the template and the
-//! tables in `docs/guide/config.md` all follow from them. They have no rules that concern several fields:
+//! tables in `docs/reference/config.md` all follow from them. They have no rules that concern several fields:
 //! these are in `rules`.
 //!
 //! Names are those of Talos where Talos has the setting.

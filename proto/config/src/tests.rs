@@ -294,7 +294,7 @@ fn birth_fields_are_those_that_the_table_marks() {
 
 #[test]
 fn every_field_is_documented() {
-    let manual = include_str!("../../../docs/guide/config.md");
+    let manual = include_str!("../../../docs/reference/config.md");
     for path in NODE_FILE.shape().paths("") {
         let is_leaf =
             !NODE_FILE.shape().paths("").iter().any(|other| other.starts_with(&format!("{path}.")));

@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
 
-    const GUIDE: &str = "../../docs/guide/operations.md";
+    const GUIDE: &str = "../../docs/reference/audit.md";
 
     #[test]
     fn the_guide_has_every_action() {

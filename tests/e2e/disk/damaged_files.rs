@@ -1,5 +1,5 @@
 //! Damaged, torn or missing files of a node, and files of a newer version. It does not start, names the file and what to do, and
-//! serves nothing. The others continue. The documented steps (docs/guide/operations.md, "A node's
+//! serves nothing. The others continue. The documented steps (docs/guide/troubleshooting.md, "A node's
 //! files are damaged") bring the machine back.
 
 use std::fs;
@@ -321,7 +321,7 @@ fn a_node_whose_files_are_damaged_serves_nothing_and_says_what_to_do() {
         ensure!(wrong.is_empty(), "{} faults:\n{}", wrong.len(), wrong.join("\n"));
 
         // The last damage stays. The documented steps follow.
-        for step in commands_under("A node's files are damaged.")? {
+        for step in commands_under("A node's files are damaged")? {
             cluster.run_documented_step(&step, "cp-2").context(step)?;
         }
         ensure!(

@@ -106,7 +106,7 @@ fn damage(
     drop(process);
     let log = fs::read_to_string(dir.join("musterd.log"))?;
     ensure!(status.code() == Some(74), "{node} ended with {status}: {log}");
-    for step in commands_under("A node's files are damaged.")? {
+    for step in commands_under("A node's files are damaged")? {
         cluster.run_documented_step(&step, node).context(step)?;
     }
     cluster.until_complete()

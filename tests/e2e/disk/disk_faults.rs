@@ -1,6 +1,6 @@
 //! Disks that fill up, turn read-only or hang under a node, and an etcd that hangs or has no space.
 //! The node reports it and stops serving, the others continue, and it comes back by the documented
-//! steps (docs/guide/operations.md, "What to do when").
+//! steps (docs/guide/troubleshooting.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Disks of a majority that are restored to an earlier image, which README.md forbids.
+//! Disks of a majority that are restored to an earlier image, which docs/guide/nodes.md forbids.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! docs/api.md, followed to the letter: a stock gRPC client in Python, whose TLS library offers no
+//! docs/reference/api.md, followed to the letter: a stock gRPC client in Python, whose TLS library offers no
 //! Ed25519.
 
 use std::fs;
@@ -10,7 +10,7 @@ use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::loopback::{LoopbackMachine, RunningNode};
 use serde_json::json;
 
-const GUIDE: &str = include_str!("../../../docs/api.md");
+const GUIDE: &str = include_str!("../../../docs/reference/api.md");
 
 /// Returns the indented commands below a heading of the guide.
 fn commands_below(heading: &str) -> Result<Vec<&'static str>> {

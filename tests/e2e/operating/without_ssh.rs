@@ -1,4 +1,4 @@
-//! Nodes that an operator diagnoses without a shell on them: every command of the README's table, on a
+//! Nodes that an operator diagnoses without a shell on them: every command of the guide's table, on a
 //! control-plane node and on a worker; several nodes of which one is down; a log that is followed.
 
 use std::fs;

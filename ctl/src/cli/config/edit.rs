@@ -19,7 +19,7 @@ use crate::signals::{SIGINT, TerminationSignals};
 
 /// First lines of a configuration without files.
 const FIRST: &str = "\
-# Settings of all nodes; `musterctl config explain` describes them, docs/guide/config.md has examples.
+# Settings of all nodes; `musterctl config explain` describes them, docs/guide/configuration.md has examples.
 # machine:
 #   sysctls: {vm.max_map_count: 262144}
 # patches:
