@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Reintroduces defects that were found and fixed, one at a time. The test of each must pass without the defect and
-# fail with it. docs/proof/track-record.md lists them.
+# Breaks a safety property with each patch, one at a time. Its test must pass without the patch and fail with it.
 #
 #   tests/defects.sh [NAME...]    tests/defects/NAME.patch; all of them by default
 #
@@ -115,7 +114,10 @@ check() {
   done
   for name; do
     test=$(test_of "$name")
-    [[ ${passes[$test]-} ]] && apply "$patches/$name.patch" || { failed+=("$name"); continue; }
+    if [[ -z ${passes[$test]-} ]] || ! apply "$patches/$name.patch"; then
+      failed+=("$name")
+      continue
+    fi
     if rebuild "$package" "$target" "$test" && message=$(expect FAILED "$package" "$program" "$test"); then
       echo "$name: noticed: $message"
     else

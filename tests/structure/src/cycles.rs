@@ -44,6 +44,14 @@ pub fn find(root: &Path) -> Result<Vec<ImportCycle>> {
     Ok(graph.cycles())
 }
 
+/// Returns the modules outside of the top-level module `target` that import from it, also through a re-export.
+pub fn importers(root: &Path, target: &str) -> Result<Vec<String>> {
+    let is_inside = |path: &ModulePath| path.first().is_some_and(|top| top == target);
+    let edges = Graph::new(Modules::read(root)?).edges;
+    let found = edges.iter().filter(|(from, to)| !is_inside(from) && to.keys().any(is_inside));
+    Ok(found.map(|(from, _)| name(from)).collect())
+}
+
 /// Direct dependencies of each module, with the path that shows each.
 type Edges = BTreeMap<ModulePath, BTreeMap<ModulePath, String>>;
 

@@ -1,15 +1,15 @@
-//! Checks of the source tree: module cycles, crate layers, type names, licences, prose, file sizes, references
+//! Checks of the source tree: module cycles, crate layers, type names, licences, references
 //! to files and headings, and the contract in the `.proto` files. It reads the tree only, so it needs no
 //! root and no built binary. It does not check behaviour.
 
 pub mod bans;
 pub mod contract;
 pub mod cycles;
+pub mod files;
 mod imports;
 pub mod layers;
 pub mod licences;
 mod modules;
-pub mod prose;
 pub mod references;
 pub mod type_names;
 

@@ -7,13 +7,17 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use crate::prose;
+use crate::files::files;
 
 /// Endings of a file's name that make a word a path, wherever it begins.
 const ENDINGS: [&str; 5] = [".rs", ".proto", ".sh", ".md", ".toml"];
 
 /// Names in documents that are not ours: a setting of Consul, and a key of a formula.
 const FOREIGN: [&str; 2] = ["bootstrap_expect", "k_side"];
+
+/// Starts of the paths of documents about the source. The others also name fields of Kubernetes and other programs.
+const ABOUT_THE_SOURCE: [&str; 4] =
+    ["CONTRIBUTING.md", "docs/design", "docs/decisions/", "docs/development/"];
 
 /// A tree that references may point to.
 #[derive(Debug, Default)]
@@ -34,7 +38,7 @@ impl SourceTree {
     /// Reads the tree below `root`. The fuzz corpus has no references and is left out.
     pub fn read(root: &Path) -> Result<Self> {
         let mut tree = Self::default();
-        for file in prose::files(root)? {
+        for file in files(root)? {
             let path = file.strip_prefix(root)?.to_str().context("a path is not UTF-8")?;
             let text = match fs::read(&file) {
                 Ok(bytes) if !path.contains("/corpus/") => String::from_utf8(bytes).ok(),
@@ -72,13 +76,15 @@ impl SourceTree {
     pub fn broken(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (file, text) in &self.documents {
+            let has_our_names = ABOUT_THE_SOURCE.iter().any(|start| file.starts_with(start));
             let mut in_block = false;
             for (number, line) in (1..).zip(text.lines()) {
                 in_block ^= line.trim_start().starts_with("```");
                 let (links, rest) = split_links(line);
                 let links = links.into_iter().filter(|link| !self.resolves(file, link));
                 let paths = self.missing_paths(&rest);
-                let names = if in_block { Vec::new() } else { self.unknown_names(&rest) };
+                let names =
+                    if in_block || !has_our_names { Vec::new() } else { self.unknown_names(&rest) };
                 let all = links.map(|link| format!("link {link}")).chain(paths).chain(names);
                 found.extend(all.map(|problem| format!("{file}:{number}: {problem}")));
             }

@@ -17,7 +17,7 @@ fn released_file() -> PathBuf {
 const HEAD: &str = "\
 # The released contract: messages, fields, enum values, calls and roles of proto/messages. Written by
 #     MUSTER_BLESS=1 cargo test --locked --workspace --test structure contract
-# A line that disappears here breaks every peer of an earlier version. See docs/release.md.
+# A line that disappears here breaks every peer of an earlier version. See docs/development/release.md.
 ";
 
 #[test]

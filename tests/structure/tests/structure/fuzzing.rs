@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_structure::prose::rust_files;
+use muster_structure::files::rust_files;
 use muster_structure::workspace;
 
 /// Start of a target in the source.

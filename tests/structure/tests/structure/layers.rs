@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use muster_structure::bans::{DependencyBans, dependents};
+use muster_structure::cycles::importers;
 use muster_structure::layers::{Package, linked, packages};
 use muster_structure::workspace;
 
@@ -113,5 +114,33 @@ fn production_crates_use_no_test_crate() -> Result<()> {
 fn the_graph_holds_what_is_known_to_be_linked() -> Result<()> {
     let found = forbidden("musterd", &["tokio", "openraft", "sled", "foca", "muster-state"])?;
     ensure!(found.len() == 5, "musterd links only {found:?} of these");
+    Ok(())
+}
+
+/// Top-level modules of the daemon that may import `api`: the root with its re-exports, and the composition.
+const ABOVE_THE_API: [&str; 2] = ["crate", "node"];
+
+#[test]
+fn only_the_composition_of_the_daemon_imports_its_api() -> Result<()> {
+    let mut found = importers(&workspace().join("daemon/src/lib.rs"), "api")?;
+    ensure!(!found.is_empty(), "not even the composition was found");
+    found.retain(|name| !name.split("::").next().is_some_and(|top| ABOVE_THE_API.contains(&top)));
+    ensure!(found.is_empty(), "{found:?} import `api`; move what they need to its subject");
+    Ok(())
+}
+
+#[test]
+fn an_import_is_found_by_any_path() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    for (name, text) in [
+        ("lib", "mod api; mod direct; mod indirect; mod other; pub use api::Call;"),
+        ("api", "use crate::other::Plan; pub struct Call;"),
+        ("direct", "fn run(_: super::api::Call) {}"),
+        ("indirect", "use crate::Call;"),
+        ("other", "pub struct Plan;"),
+    ] {
+        std::fs::write(folder.path().join(name).with_extension("rs"), text)?;
+    }
+    assert_eq!(importers(&folder.path().join("lib.rs"), "api")?, ["direct", "indirect"]);
     Ok(())
 }

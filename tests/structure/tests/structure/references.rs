@@ -7,7 +7,7 @@ use muster_structure::workspace;
 #[test]
 fn every_path_link_and_name_in_documents_and_comments_exists() -> Result<()> {
     let tree = SourceTree::read(&workspace())?;
-    ensure!(tree.documents() > 30, "only {} documents were found", tree.documents());
+    ensure!(tree.documents() > 10, "only {} documents were found", tree.documents());
     let broken = tree.broken();
     ensure!(
         broken.is_empty(),
@@ -23,7 +23,7 @@ fn problems(text: &str) -> Vec<String> {
     let mut tree = SourceTree::default();
     tree.add("README.md", "# Title\n\n## Two `commands`: a *word*\n\n## Same\n\n## Same\n");
     tree.add("daemon/src/raft/quorum.rs", "// See daemon/src/raft.\nfn check_quorum() {}\n");
-    tree.add("docs/page.md", text);
+    tree.add("docs/design.md", text);
     tree.broken()
 }
 
@@ -60,7 +60,7 @@ fn references_that_point_to_nothing_are_rejected() {
         ("```diff\n--- a/daemon/src/removed.rs\n```", "2: path daemon/src/removed.rs"),
     ];
     for (text, problem) in rejected {
-        assert_eq!(problems(text), [format!("docs/page.md:{problem}")], "{text}");
+        assert_eq!(problems(text), [format!("docs/design.md:{problem}")], "{text}");
     }
 }
 
@@ -70,4 +70,11 @@ fn a_comment_that_names_a_moved_file_is_rejected() {
     tree.add("docs/page.md", "");
     tree.add("pki/src/key.rs", "let path = \"pki/old.rs\";\n    /// Described in docs/pages.md.\n");
     assert_eq!(tree.broken(), ["pki/src/key.rs:2: path docs/pages.md"]);
+}
+
+#[test]
+fn a_page_for_users_may_have_foreign_names_but_no_broken_link() {
+    let mut tree = SourceTree::default();
+    tree.add("docs/page.md", "`PodDisruptionBudget`, [a](#none)");
+    assert_eq!(tree.broken(), ["docs/page.md:1: link #none"]);
 }

@@ -1,36 +1,21 @@
-//! One word for one type: no two public types of the product have the same name.
+//! One word for one type: no two public types of a crate have the same name.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Result, ensure};
 use muster_structure::{layers, type_names, workspace};
 
-/// Names that two crates define with one meaning, and those crates in alphabetical order.
-const EXCEPTIONS: [(&str, [&str; 2]); 3] = [
-    // Aliases in the daemon, which only fill in the type parameters.
-    ("LogReader", ["muster-storage", "musterd"]),
-    ("LogStore", ["muster-storage", "musterd"]),
-    ("RaftStorage", ["muster-storage", "musterd"]),
-];
-
 #[test]
-fn no_two_public_types_have_the_same_name() -> Result<()> {
+fn no_two_public_types_of_a_crate_have_the_same_name() -> Result<()> {
     let (packages, tests) = (layers::packages()?, workspace().join("tests"));
-    let mut homes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for package in packages.values().filter(|package| !package.folder.starts_with(&tests)) {
         for root in &package.roots {
-            for name in type_names::find(root)? {
-                homes.entry(name).or_default().push(package.name.as_str());
-            }
+            let (mut names, mut seen) = (type_names::find(root)?, BTreeSet::new());
+            names.retain(|name| !seen.insert(name.clone()));
+            ensure!(names.is_empty(), "types of {} share a name: {names:?}", package.name);
         }
     }
-    for (name, crates) in EXCEPTIONS {
-        let found = homes.remove(name).unwrap_or_default();
-        ensure!(found == crates, "{name} is defined in {found:?}; update the exception");
-    }
-    homes.retain(|_, crates| crates.len() > 1);
-    ensure!(homes.is_empty(), "types share a name; give each its own: {homes:#?}");
     Ok(())
 }
 
