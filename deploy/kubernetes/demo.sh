@@ -30,7 +30,8 @@ traces() {
   local pid
   ! grep -qsxzF "MUSTER_DEMO=$home" /proc/[0-9]*/environ || echo processes
   [[ $(ip -oneline link show type veth) == '' ]] || echo links
-  [[ $(findmnt -rno TARGET -t nsfs,overlay) == "$mounts" ]] || echo mounts
+  # Only new ones count. An inherited mount disappears when its owner deletes the mount point.
+  [[ $(findmnt -rno TARGET -t nsfs,overlay | grep -vxF -e "$mounts") == '' ]] || echo mounts
   for pid in "${machines[@]}"; do
     [[ $(find /sys/fs/cgroup -name "muster-machine-$pid" 2>/dev/null) == '' ]] || echo cgroups
   done | uniq
