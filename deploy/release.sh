@@ -70,4 +70,4 @@ cp target/release/{musterd,musterctl,muster-init} daemon/musterd.cdx.json ctl/mu
 cd "$dist"
 # In one order everywhere.
 LC_ALL=C sha256sum -- * >"$work/SHA256SUMS" && mv "$work/SHA256SUMS" .
-printf '\n%s: both builds are equal; sign dist/SHA256SUMS (docs/release.md)\n' "$dist"
+printf '\n%s: both builds are equal; sign dist/SHA256SUMS (docs/development/release.md)\n' "$dist"

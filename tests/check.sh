@@ -3,7 +3,7 @@
 # and the rules of the source tree. Without root, in about five minutes once the workspace is built.
 #
 # Not part of it: the tests that .config/nextest.toml leaves out of the profile `default`, because they
-# need root or start whole clusters. tests/run.sh runs them.
+# need root or start whole clusters. `tests/run.sh --all` runs them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
@@ -11,9 +11,10 @@ cd "$(dirname "$0")/.."
 
 need_cargo
 step 'prerequisites' deploy/prerequisites.sh --no-sudo \
-  age etcd-server etcd-client minisign openssl gcc libc6-dev procps strace util-linux
+  age etcd-server etcd-client minisign openssl gcc libc6-dev procps shellcheck strace util-linux
 step 'tools' tools
 format_check
+shell_check
 step 'clippy' cargo clippy --locked --workspace --all-targets -- -D warnings
 step 'rustdoc' cargo doc --locked --workspace --no-deps --document-private-items --quiet
 advisories
@@ -24,4 +25,4 @@ step 'build' cargo build --locked --workspace --all-targets
 # soak.sh, and a test run by hand, draw others.
 export PROPTEST_RNG_SEED=2026
 step 'unit and in-process tests' cargo nextest run --locked --workspace
-printf '\nall checks of check.sh passed in %ds; tests/run.sh has the rest\n' "$SECONDS"
+printf '\nall checks of check.sh passed in %ds; tests/run.sh --all has the rest\n' "$SECONDS"

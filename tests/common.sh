@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Shared by tests/*.sh; sourced, from the root of the workspace.
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
@@ -6,6 +7,7 @@ export RUSTDOCFLAGS='-D warnings'
 # The tools of `cargo install`. An installed one is used if it is not older than the second version;
 # otherwise the first is built.
 nextest_version=0.9.151 nextest_minimum=0.9.114
+# shellcheck disable=SC2034 # for advisories.sh
 deny_version=0.20.2 deny_minimum=0.19.0
 
 step() {
@@ -41,6 +43,16 @@ tools() {
 
 format_check() { step 'format' cargo fmt --all --check; }
 
+# Checks every script, also those without an ending.
+shell_check() {
+  local scripts
+  mapfile -t scripts < <(
+    find . \( -path './target*' -o -name .git -o -name corpus \) -prune -o -type f \( -name '*.sh' -o -executable \) \
+      -exec grep -lE '^#!.*[/ ](ba)?sh$|^# shellcheck shell=' {} +
+  )
+  step 'shellcheck' shellcheck --external-sources "${scripts[@]}"
+}
+
 advisories() { step 'advisories' tests/advisories.sh --if-reachable; }
 
 # Runs a command with its temporary files in memory. Otherwise all nodes of all tests share one disk, whose stalls
@@ -57,35 +69,46 @@ in_memory() {
   return "$status"
 }
 
-# Starts a command that runs only on idle processors, and writes its output to a file. It ends with the script.
-in_background() {
-  # Job control gives it a process group.
-  set -m
-  chrt --idle 0 "${@:2}" </dev/null &>"$1" &
-  background=$!
-  set +m
-  trap 'kill -- "-$background" 2>/dev/null || true' EXIT
+# The needs of the suites in suites.sh. Each is quick if it has run before.
+prepare_tools() {
+  deploy/prerequisites.sh gcc libc6-dev git util-linux
+  tools
 }
 
-# Waits for that command, and prints its file.
-finish_background() {
-  local status=0
-  wait "$background" || status=$?
-  trap - EXIT
-  cat "$1"
-  return "$status"
+prepare_lab() {
+  deploy/prerequisites.sh age etcd-server etcd-client minisign openssl iproute2 nftables strace procps e2fsprogs mount \
+    curl faketime jq socat
 }
 
-# Installs everything that the whole suite needs.
+prepare_shells() { deploy/prerequisites.sh zsh fish; }
+
+prepare_scanners() { deploy/prerequisites.sh nmap ngtcp2-client; }
+
+prepare_newer_etcd() { unpack_packages trixie target/etcd-3.5 etcd-server etcd-client; }
+
+prepare_python_client() {
+  deploy/prerequisites.sh python3-venv
+  tests/python-client.sh
+}
+
+prepare_kubernetes() { deploy/kubernetes/prepare.sh; }
+
+prepare_kubernetes_clients() { deploy/prerequisites.sh bind9-dnsutils docker-registry; }
+
+# The upgrade ends at the usual version. One that the user has chosen is upgraded to a relabelled copy.
+prepare_two_minors() {
+  if [[ ${MUSTER_KUBERNETES:-} ]]; then
+    prepare_kubernetes
+  else
+    tests/kubernetes-versions.sh upgrade --prepare
+    export MUSTER_PREPARED=kubernetes-upgrade MUSTER_KUBERNETES_NEXT=$PWD/target/kubernetes
+  fi
+}
+
+# Installs everything that the soak needs.
 prerequisites() {
-  step 'prerequisites' deploy/prerequisites.sh \
-    age etcd-server etcd-client minisign openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
-    e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv zsh fish jq socat \
-    docker-registry
-  step 'etcd 3.5' unpack_packages trixie target/etcd-3.5 etcd-server etcd-client
-  step 'Kubernetes' deploy/kubernetes/prepare.sh
-  step 'Python client' tests/python-client.sh
-  step 'tools' tools
+  local need
+  for need in tools lab shells scanners newer_etcd python_client kubernetes kubernetes_clients; do "prepare_$need"; done
 }
 
 # Sets `apt` to an apt-get that knows only these packages or sources (deb, deb-src) of a suite of Debian. Its lists are
@@ -106,7 +129,7 @@ unpack_packages() (
   work=$(mktemp -d) to=$(realpath -m "$2")
   trap 'rm -rf "$work"' EXIT
   private_apt deb "$1" "$work"
-  cd "$work"
+  cd "$work" || exit
   "${apt[@]}" download "${@:3}"
   for package in *.deb; do dpkg-deb -x "$package" root; done
   mkdir -p "${to%/*}"

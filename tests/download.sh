@@ -18,15 +18,15 @@ refused() {
 }
 installs() {
   "$script" "$1" "$work/bin" kubeadm
-  [[ $(LC_ALL=C ls -A "$work/bin" | xargs) == "${programs[*]}" ]] || fail "$1 installed: $(ls -A "$work/bin")"
+  [[ $(LC_ALL=C ls -A "$work/bin") == "$(printf '%s\n' "${programs[@]}")" ]] || fail "$1 installed: $(ls -A "$work/bin")"
   [[ $("$work/bin/kubelet") == kubelet ]] || fail "$1 installed another kubelet"
-  rm -r "$work/bin"
+  rm -r "${work:?}/bin"
 }
 
 ! grep -Ev '^(#.*|1\.[0-9]+\.[0-9]+ (amd64|arm64) [0-9a-f]{128})$' $pins || fail "$pins has a malformed line"
 # The version of the demo, and every minor that Muster supports.
 for version in "$(grep -Po '^version=\K\S+' deploy/kubernetes/prepare.sh) " 1.{20..37}.'[0-9]* '; do
-  grep -q "^${version}amd64" $pins && grep -q "^${version}arm64" $pins || fail "${version}is not pinned"
+  { grep -q "^${version}amd64" $pins && grep -q "^${version}arm64" $pins; } || fail "${version}is not pinned"
 done
 
 mkdir -p "$work/kubernetes/server/bin" "$work"/mirror/v{1.34.3,1.34.99}

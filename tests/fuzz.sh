@@ -63,6 +63,7 @@ keep() {
   local name=$1 binary=$2 test=$3 found=$4 corpus=tests/fuzz/corpus/$1 merged=target/fuzz/merged/$1 added=0
   rm -rf "$merged" && mkdir -p "$merged"/{corpus,small} && cp "$corpus"/* "$merged/corpus"
   # libFuzzer merges in a separate process, for which it calls its own name with other arguments.
+  # shellcheck disable=SC2016 # that script expands it
   printf '#!/bin/sh\nMUSTER_FUZZ_ARGUMENTS=$(printf "%%s\\n" "$@") exec %q --exact %q --nocapture\n' \
     "$binary" "$test" >"$merged/muster-fuzz"
   chmod +x "$merged/muster-fuzz"

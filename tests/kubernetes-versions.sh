@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of Kubernetes on other parts than the usual ones, after a build of the workspace:
 #
-#   tests/kubernetes-versions.sh oldest     Kubernetes 1.20
+#   tests/kubernetes-versions.sh oldest     Kubernetes 1.20; its upgrade is to a relabelled copy
 #   tests/kubernetes-versions.sh debian     Kubernetes 1.20.2, built from Debian's source package
 #   tests/kubernetes-versions.sh newest     the usual version, with containerd 2 and kubectl of Debian's testing suite
 #   tests/kubernetes-versions.sh upgrade    four nodes from the minor version before the usual one to that
@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
-cache=${XDG_CACHE_HOME:-$(echo ~)/.cache}/muster
+cache=${XDG_CACHE_HOME:-~/.cache}/muster
 programs=$cache/kubernetes-${1-}
 
 # Takes some minutes.
@@ -70,9 +70,11 @@ case ${1-} in
     install "$cache"/testing/usr/bin/{containerd*,ctr,kubectl} "$programs"
     ;;
   upgrade)
-    export MUSTER_KUBERNETES_NEXT=$cache/kubernetes-next
-    deploy/kubernetes/download.sh "$usual" "$MUSTER_KUBERNETES_NEXT"
-    deploy/kubernetes/download.sh 1.33.4 "$programs" kubeadm
+    deploy/kubernetes/prepare.sh
+    export MUSTER_KUBERNETES_NEXT=$PWD/target/kubernetes
+    version=1.33.4
+    programs=$cache/kubernetes-$version
+    once deploy/kubernetes/download.sh "$version" "$programs.new" kubeadm
     set -- "$@" upgrade::
     ;;
   *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;

@@ -1,17 +1,191 @@
 #!/usr/bin/env bash
-# Runs every check of the project but rustdoc, which check.sh has. Needs a Debian machine with Rust, and root
-# for network namespaces.
-# Never writes to the tree. A missing prerequisite is a failure; nothing is skipped.
+# Runs the tests. Needs a Debian machine with Rust, and root for network namespaces.
+#
+#   tests/run.sh             the gate: lints, all unit and in-process tests, a few whole clusters, both demos
+#   tests/run.sh SUITE...    these suites
+#   tests/run.sh --all       every test, once
+#   tests/run.sh --list      the suites
+#
+# Each suite installs what it needs; nothing is skipped. A failed suite does not stop the others, except that
+# without --all nothing is built after `lint` or `structure` has failed. Logs and JUnit reports go to target/reports.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
+# shellcheck source=tests/suites.sh
+. tests/suites.sh
+reports=target/reports
 
-need_root
-need_cargo
-prerequisites
-format_check
-advisories
+# Succeeds if the first argument is among the others.
+among() {
+  local word
+  for word in "${@:2}"; do [[ $word != "$1" ]] || return 0; done
+  return 1
+}
+
+list_suites() {
+  local name mark
+  for name in "${suites[@]}"; do
+    mark=''
+    ! among "$name" "${gate[@]}" || mark=gate
+    printf '%-20s%-6s%s\n' "$name" "$mark" "${about[$name]}"
+  done
+}
+
+# Prints the filters of these suites, one on each line.
+filters_of() {
+  local name
+  for name; do [[ -z ${filters[$name]-} ]] || echo "${filters[$name]}"; done
+}
+
+union_of() { filters_of "$@" | sed 's/.*/(&)/' | paste -sd '|'; }
+
+# Succeeds if a chosen suite has this need.
+is_needed() {
+  local name
+  for name in "${chosen[@]}"; do [[ " ${needs[$name]} " != *" $1 "* ]] || return 0; done
+  return 1
+}
+
+# Builds and lists these test binaries. With the lists nextest needs no Cargo, and so does not wait for another build.
+# Always the whole workspace: see check.sh.
+list_binaries() {
+  cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
+  cargo nextest list --locked --workspace --list-type binaries-only --message-format json "$@" >target/tests.json
+}
+
+nextest() {
+  "${around[@]}" cargo nextest "$@" --profile ci --cargo-metadata target/packages.json --binaries-metadata target/tests.json
+}
+
+# Builds the programs, and the binaries of tests/e2e that the chosen suites name. For `--examples`, see other-versions.sh.
+build() {
+  local targets
+  mapfile -t targets < <(filters_of "${chosen[@]}" | grep -Po 'muster-tests::\K\w+' | sort -u | sed 's/^/--test=/')
+  cargo build --locked --workspace --bins --examples "${targets[@]}"
+  ((${#targets[@]} == 0)) || list_binaries "${targets[@]}"
+}
+
+# Starts a build with a name. It follows the one before, runs only on idle processors, and ends with the script.
+in_background() {
+  # Job control gives it a process group.
+  set -m
+  (
+    [[ -z $last_build ]] || tail --pid "$last_build" -f /dev/null
+    chrt --idle 0 "${@:2}" && touch "$reports/$1.built"
+  ) </dev/null &>"$reports/$1.log" &
+  builds[$1]=$! last_build=$!
+  set +m
+}
+
+# Waits for that build, and prints its log if it has failed.
+await() {
+  [[ -e $reports/$1.built ]] || step "waiting for the build: $1" tail --pid "${builds[$1]}" -f /dev/null
+  [[ -e $reports/$1.built ]] || { cat "$reports/$1.log"; return 1; }
+}
+
+prepare_binaries() { test -x "$MUSTER_BIN/musterd"; }
+
+prepare_versions() {
+  await versions
+  # It says so if a version is missing from the clone.
+  grep -Ev '^ +(Compiling|Finished|Blocking) ' "$reports/versions.log" || true
+}
+
+prepare_all_targets() {
+  await all-targets
+  list_binaries
+}
+
+lint() {
+  deploy/prerequisites.sh shellcheck
+  format_check
+  shell_check
+  advisories
+}
+
+check_coverage() {
+  local filter found file problems=()
+  while read -r filter; do
+    found=$(nextest list -E "$filter")
+    [[ $found ]] || problems+=("no test matches $filter")
+  done < <(filters_of "${suites[@]}")
+  found=$(nextest list -E "not ($(union_of "${all[@]}"))")
+  [[ -z $found ]] || problems+=("these tests are in no suite:"$'\n'"$found")
+  found=$(nextest list --run-ignored only)
+  [[ -z $found ]] || problems+=("no suite runs ignored tests:"$'\n'"$found")
+  for file in tests/*.sh; do
+    among "$(basename "$file" .sh)" "${not_tests[@]}" || [[ ${commands[*]} == *"$file"* ]] ||
+      grep -q "^[^#]*$file" tests/soak.sh || problems+=("neither a suite nor tests/soak.sh runs $file")
+  done
+  ((${#problems[@]} == 0)) || { printf 'tests/suites.sh: %s\n' "${problems[@]}"; return 1; }
+}
+
+# Prepares and runs one suite, or several that have filters.
+run_suites() {
+  local name need words
+  for need in $(for name; do echo "${needs[$name]}"; done | xargs -rn 1 | sort -u); do "prepare_$need"; done
+  if [[ ${commands[$1]-} ]]; then
+    read -ra words <<<"${commands[$1]}"
+    "${words[@]}"
+    return
+  fi
+  if [[ $1 == structure ]]; then list_binaries --test structure; else around=(in_memory); fi
+  nextest run -E "$(union_of "$@")"
+}
+
+# Runs a command in a subshell, and adds its result to the summary under a name.
+record() {
+  local from=$SECONDS result=passed file=$reports/${1// /+} junit=${CARGO_TARGET_DIR:-target}/nextest/ci/junit.xml
+  printf '\n==== %s\n' "$1"
+  rm -f "$junit"
+  # In a condition, the subshell would ignore `set -e`.
+  set +e
+  (set -e; "${@:2}") 2>&1 | tee "$file.log"
+  ((PIPESTATUS[0] == 0)) || result=FAILED failed+=("$1")
+  set -e
+  [[ ! -e $junit ]] || mv "$junit" "$file.xml"
+  summary+=("$(
+    printf '%s %5d s  %s\n' "$result" "$((SECONDS - from))" "$1"
+    sed -n '/^ *Summary \[/,$p' "$file.log" | grep -aE '^ +(FAIL|TIMEOUT|SIG[A-Z]+) \[' | sort -u || true
+  )")
+}
+
+run_mode() {
+  local name names=()
+  for name in "${suites[@]}"; do
+    if [[ ${mode[$name]} == "$1" ]] && among "$name" "${chosen[@]}"; then names+=("$name"); fi
+  done
+  if [[ $1 == shared ]] && ((${#names[@]})); then
+    record "${names[*]}" run_suites "${names[@]}"
+  else
+    for name in "${names[@]}"; do record "$name" run_suites "$name"; done
+  fi
+}
+
+finish() {
+  local pid
+  for pid in $(jobs -pr); do kill -- "-$pid" 2>/dev/null || true; done
+  printf '\n==== summary, after %d min %d s\n' "$((SECONDS / 60))" "$((SECONDS % 60))"
+  printf '%s\n' "${summary[@]}"
+  [[ $is_complete ]] || echo 'the other suites did not run'
+}
+
+all=() summary=() failed=() around=() last_build='' is_complete=''
+declare -A builds=()
+for name in "${suites[@]}"; do among "$name" "${selections[@]}" || all+=("$name"); done
+case $#:$* in
+  0:) chosen=("${gate[@]}") ;;
+  1:--all) chosen=("${all[@]}") ;;
+  1:--list) list_suites; exit ;;
+  1:--help | 1:-h) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit ;;
+  *) chosen=("$@") ;;
+esac
+for name in "${chosen[@]}"; do
+  among "$name" "${suites[@]}" ||
+    { printf '%s\n' "run.sh: '$name' is no suite" "suites: ${suites[*]}" 'try: tests/run.sh --help' >&2; exit 64; }
+done
+
 # clippy-driver is rustc with more lints, so one pass compiles and checks. A separate `cargo clippy` would
 # check every dependency once more, and so would rustdoc, which only check.sh runs.
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
@@ -25,48 +199,25 @@ export RUST_BACKTRACE=0 CARGO_PROFILE_DEV_DEBUG=0
 # soak.sh, and a test run by hand, draw others.
 export PROPTEST_RNG_SEED=2026
 export MUSTER_BIN=$PWD/target/debug
-# The whole workspace at once: see check.sh.
-first=(--bins)
-for subject in tests/e2e/*/; do first+=(--test "$(basename "$subject")"); done
-lab='package(muster-tests) & kind(test)'
-step 'build and clippy' cargo build --locked --workspace "${first[@]}"
-# With these two lists nextest needs no Cargo, and so does not wait for another build.
-cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
-list_tests() {
-  cargo nextest list --locked --workspace --list-type binaries-only --message-format json "$@" >target/tests.json
-}
-list_tests "${first[@]:1}"
-# Each test in a process of its own, with a time limit. Every failure is shown, not only the first.
-run_tests() {
-  in_memory cargo nextest run --cargo-metadata target/packages.json --binaries-metadata target/tests.json \
-    --profile ci -E "$1"
-}
 
-# Begins with the oldest version, unless the user has chosen one.
-upgrade_kubernetes() {
-  [[ ${MUSTER_KUBERNETES:-} ]] || local -x MUSTER_PREPARED=kubernetes-oldest
-  run_tests 'binary(kubernetes) & test(/^upgrade::/)'
-}
+has_clusters=''
+if is_needed lab || is_needed binaries; then has_clusters=yes && need_root; fi
+need_cargo
+prepare_tools
+mkdir -p $reports
+rm -f $reports/*.built
+trap finish EXIT
 
-step 'floods' run_tests 'test(/^floods::/)'
-
+run_mode source
+[[ ${#failed[@]} == 0 || $* == --all ]] || exit 1
+[[ -z $has_clusters ]] || record build build
+! among build "${failed[@]}" || exit 1
+run_mode alone
 # Kubernetes leaves the processors idle half of the time, and the lab a tenth. The other builds use that.
-in_background target/background.log tests/other-versions.sh
-[[ ${MUSTER_KUBERNETES:-} ]] || step 'Kubernetes 1.20' tests/kubernetes-versions.sh oldest --prepare
-step 'tests of Kubernetes' run_tests 'binary(kubernetes) & not test(/^upgrade::/)'
-step 'drivers' tests/drivers.sh
-step 'download' tests/download.sh
-step 'build of other versions' finish_background target/background.log
-
-in_background target/background.log sh -ec 'cargo build --locked --workspace --all-targets
-  tests/defects.sh future-certificate-kept; tests/defects.sh text-reverses-terminal'
-step 'upgrade of Kubernetes' upgrade_kubernetes
-step 'demo' in_memory deploy/demo.sh --upgrade --check
-step 'demo with Kubernetes' in_memory deploy/demo.sh --kubernetes --check
-step 'tests of the lab' run_tests "$lab & not (binary(kubernetes) | test(/^floods::/))"
-step 'build of the other tests, two defects of the past' finish_background target/background.log
-
-list_tests
-# Not next to the lab: some have time limits of a second.
-step 'unit, model and store tests' run_tests "not ($lab)"
-printf '\nall checks passed in %d minutes\n' "$((SECONDS / 60))"
+! is_needed versions || in_background versions tests/other-versions.sh
+! is_needed all_targets || in_background all-targets cargo build --locked --workspace --all-targets
+run_mode serial
+run_mode shared
+run_mode last
+is_complete=yes
+((${#failed[@]} == 0))

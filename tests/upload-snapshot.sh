@@ -100,6 +100,7 @@ key=prod/cp-1-${snapshot##*/}.age
 s3 "$store/backups/$key" | age --decrypt -i "$work/key" | cmp - "$snapshot"
 
 # The search finds a secret among the arguments.
+# shellcheck disable=SC2016 # the hook expands it
 sed -i 's|curl --disable|& --user "$(sed -n "s/^user = //p" "$0.curl")"|' "$hook"
-upload && [[ $leaks ]] || fail 'a secret among the arguments was not found'
+{ upload && [[ $leaks ]]; } || fail 'a secret among the arguments was not found'
 echo 'upload-snapshot.sh: all checks passed'

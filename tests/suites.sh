@@ -1,0 +1,65 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2034 # run.sh reads the tables
+# The suites of tests/run.sh, in the order in which they run; sourced.
+#
+#   tests  NAME MODE 'NEEDS' 'DESCRIPTION' FILTER...     the tests that any of these nextest filters selects
+#   script NAME MODE 'NEEDS' 'DESCRIPTION' 'COMMAND'
+#
+# Each need is a function prepare_NEED of common.sh or run.sh. The modes:
+#
+#   source   before the build
+#   alone    on an idle machine, before the background builds start
+#   serial   next to the background builds
+#   shared   in one run of nextest with the other suites of this mode, so that tests that wait overlap
+#   last     after the background builds: some of these tests have time limits of a second
+
+suites=()
+declare -A mode=() needs=() about=() filters=() commands=()
+suite() { suites+=("$1") && mode[$1]=$2 needs[$1]=$3 about[$1]=$4; }
+tests() { suite "$@" && filters[$1]=$(printf '%s\n' "${@:5}"); }
+script() { suite "$@" && commands[$1]=$5; }
+
+# Prints the filter for a binary of tests/e2e, or for its tests whose names begin with a pattern.
+e2e() { echo "(binary_id(=muster-tests::$1)${2:+ & test(/^$2/)})"; }
+
+script lint source '' 'format, shellcheck, advisories' lint
+tests structure source '' 'layers, import cycles, links, the .proto contract' 'binary_id(=muster-structure::structure)'
+tests floods alone 'lab' 'a bounded flood of both ports' "$(e2e security floods::)"
+tests large alone 'lab newer_etcd' 'a member joins an etcd of 2 GiB' "$(e2e etcd large_member::)"
+tests kubernetes serial 'lab kubernetes kubernetes_clients' 'real Kubernetes: workloads, drains, restore' \
+  "$(e2e kubernetes) - $(e2e kubernetes upgrade::)"
+tests kubernetes-upgrade serial 'lab two_minors' 'four nodes, from one Kubernetes minor to the next' \
+  "$(e2e kubernetes upgrade::)"
+script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
+script download serial '' 'the download of Kubernetes from a local mirror' tests/download.sh
+script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
+script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
+tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
+tests promises shared 'lab newer_etcd versions' 'a selection: one cluster, one node at a time, no lost write, upgrades' \
+  "$(e2e formation second_cluster::)" \
+  "$(e2e formation birth_faults::split::)" \
+  "$(e2e formation birth_faults::partitions::a_partition_in_which_no_side_)" \
+  "$(e2e group rollouts::all_nodes_are_restarted_one_at_a_time_)" \
+  "$(e2e group rollouts::two_operators_cannot_)" \
+  "$(e2e group rollout_faults::)" \
+  "$(e2e group one_lock::)" \
+  "$(e2e group schedules::under_any_faults_)" \
+  "$(e2e disk power_cut_cluster::)" \
+  "$(e2e group exactly_once::)" \
+  "$(e2e group released::)"
+tests formation shared 'lab' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"
+tests group shared 'lab newer_etcd versions' 'partitions, clocks, rollouts, mixed versions' "$(e2e group)"
+tests etcd shared 'lab newer_etcd' 'members, snapshots, restore, quorum loss' "$(e2e etcd) - $(e2e etcd large_member::)"
+tests disk shared 'lab' 'full, hung and damaged disks; power cuts' "$(e2e disk)"
+tests security shared 'lab scanners' 'roles, audit, foreign peers, secrets' "$(e2e security) - $(e2e security floods::)"
+tests operating shared 'lab python_client' 'configuration, releases, bad input, local clusters' "$(e2e operating)"
+script coverage last 'all_targets' 'every test is in a suite, and no filter is empty' check_coverage
+tests unit last 'lab shells all_targets' 'unit, model and in-process tests' \
+  'all() - (package(=muster-tests) & kind(test)) - binary_id(=muster-structure::structure)'
+
+# What tests/run.sh runs without arguments.
+gate=(lint structure demo demo-kubernetes smoke coverage unit)
+# Parts of other suites. `--all` leaves them out.
+selections=(smoke promises)
+# The scripts in tests/ that neither a suite nor soak.sh has to run.
+not_tests=(bench check common other-versions python-client run soak suites)
