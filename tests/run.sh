@@ -86,11 +86,9 @@ await() {
 
 prepare_binaries() { test -x "$MUSTER_BIN/musterd"; }
 
-prepare_versions() {
-  await versions
-  # It says so if a version is missing from the clone.
-  grep -Ev '^ +(Compiling|Finished|Blocking) ' "$reports/versions.log" || true
-}
+prepare_versions() { await versions; }
+
+prepare_last_release() { await versions; }
 
 prepare_all_targets() {
   await all-targets
@@ -214,7 +212,11 @@ run_mode source
 ! among build "${failed[@]}" || exit 1
 run_mode alone
 # Kubernetes leaves the processors idle half of the time, and the lab a tenth. The other builds use that.
-! is_needed versions || in_background versions tests/other-versions.sh
+if is_needed versions; then
+  in_background versions tests/other-versions.sh
+elif is_needed last_release; then
+  in_background versions tests/other-versions.sh previous
+fi
 ! is_needed all_targets || in_background all-targets cargo build --locked --workspace --all-targets
 run_mode serial
 run_mode shared

@@ -35,7 +35,7 @@ script download serial '' 'the download of Kubernetes from a local mirror' tests
 script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
-tests promises shared 'lab newer_etcd versions' 'a selection: one cluster, one node at a time, no lost write, upgrades' \
+tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, one node at a time, no lost write, upgrades' \
   "$(e2e formation second_cluster::)" \
   "$(e2e formation birth_faults::split::)" \
   "$(e2e formation birth_faults::partitions::a_partition_in_which_no_side_)" \

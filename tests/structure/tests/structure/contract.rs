@@ -33,8 +33,7 @@ fn the_contract_still_says_what_was_released() -> Result<()> {
     ensure!(
         broken.is_empty(),
         "the .proto files break the released contract; these lines do not hold any more:\n  {}\n\
-         add new fields and calls instead; only before the first release: {BLESS}=1 cargo test \
-         --locked --workspace --test structure contract",
+         add new fields and calls instead",
         broken.join("\n  ")
     );
     Ok(())
