@@ -96,8 +96,8 @@ etcdctl member list -w table
 release() {
   mkdir "$releases/$1"
   cp "$2" "$releases/$1/musterd"
-  "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" --feature-level 4 \
-    --upgrade-from 0.1.0
+  "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" \
+    --feature-level "$("$bin/musterd" --version | sed -n 's/^feature level //p')" --upgrade-from 0.1.0
   "$muster" release sign "$releases/$1.release" --key "$releases/key"
   "$muster" release import "$releases/$1.release"
 }
