@@ -117,8 +117,8 @@ fn the_graph_holds_what_is_known_to_be_linked() -> Result<()> {
     Ok(())
 }
 
-/// Top-level modules of the daemon that may import `api`: the root with its re-exports, and the composition.
-const ABOVE_THE_API: [&str; 2] = ["crate", "node"];
+/// Top-level modules of the daemon that may import `api`: the root, the re-exports, and the composition.
+const ABOVE_THE_API: [&str; 3] = ["crate", "aliases", "node"];
 
 #[test]
 fn only_the_composition_of_the_daemon_imports_its_api() -> Result<()> {
