@@ -1,5 +1,5 @@
 //! Probes of the ports that this node needs from control-plane nodes. `health`
-//! compares the results of all nodes (`operator/blocked_ports.rs`).
+//! compares the results of all nodes (`blocked_ports.rs`).
 
 use std::future::Future;
 use std::io;

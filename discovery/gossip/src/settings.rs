@@ -9,7 +9,7 @@ use super::wire::MAX_DATAGRAM;
 
 /// Parameters of the protocol. The defaults are for one site. An idle member sends 105 bytes per
 /// second in five datagrams (395 with headers), regardless of the number of members. Other
-/// measurements are in docs/proof/discovery.md (`gossip-scale` simulates them).
+/// measurements are in docs/performance.md (`gossip-scale` simulates them).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GossipSettings {
     /// Interval at which each member probes one other.
