@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Puts Python's gRPC below target/python-client, for the test of docs/reference/api.md. Installs nothing else.
+# Puts Python's gRPC below target/python-client, for the test of docs/api.md. Installs nothing else.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 to=$PWD/target/python-client

@@ -75,8 +75,8 @@ part_versions() {
   local commit name
   # The other parts use the build of the last turn.
   for commit in "${MUSTER_PREVIOUS:-HEAD~}" ''; do
-    name=${commit:-the oldest compatible commit}
-    check "the programs of $name" env MUSTER_PREVIOUS="$commit" tests/other-versions.sh --with-musterctl
+    name=${commit:-the last release}
+    check "the programs of $name" env MUSTER_PREVIOUS="$commit" tests/other-versions.sh
     check "upgrades from $name in every order, mixed founders" \
       env MUSTER_UPGRADES=all timeout 1h "${tests[@]}" --test group versions:: -- --nocapture
   done
