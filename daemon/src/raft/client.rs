@@ -8,6 +8,8 @@ use muster_messages::node::{
     ProposeReply, ProposeRequest, ReadIndexRequest, propose_reply, read_index_reply,
 };
 use muster_services::node::node_client::NodeClient;
+use muster_state::command::{IdentifiedCommand, RequestId};
+use muster_state::feature_level::REQUEST_IDS;
 use muster_state::{
     ClusterState, Command, CommandOutcome, CommandRefusal, RefusalKind, TimestampedCommand,
 };
@@ -55,17 +57,49 @@ impl AppliedCommand {
 impl RaftGroup {
     /// Proposes a command to the leader and returns its outcome. Afterwards [`Self::state`] holds
     /// the change too, unless this node lags too far behind to apply it in time. An attempt without
-    /// an answer is repeated if [`Command::is_repeatable`].
+    /// an answer is repeated if [`Command::is_repeatable`]. From level [`REQUEST_IDS`] on it takes effect once.
     pub async fn propose(&self, command: Command) -> Result<CommandOutcome, GroupError> {
         self.propose_within(command, CALL_TIMEOUT).await
+    }
+
+    /// Like [`Self::propose`], with an id that other proposals may share, and a reply to keep for them.
+    pub(crate) async fn propose_once(
+        &self,
+        id: RequestId,
+        command: Command,
+        reply: Option<Vec<u8>>,
+    ) -> Result<CommandOutcome, GroupError> {
+        self.propose(self.identify(id, command, reply)).await
+    }
+
+    /// Gives a command an id, if the feature level allows that.
+    pub(crate) fn identify(
+        &self,
+        id: RequestId,
+        command: Command,
+        reply: Option<Vec<u8>>,
+    ) -> Command {
+        let state = self.state();
+        if state.feature_level() < REQUEST_IDS {
+            return command;
+        }
+        Command::Once(Box::new(IdentifiedCommand {
+            id,
+            known_index: state.index(),
+            command,
+            reply,
+        }))
     }
 
     /// Like [`Self::propose`], with the given timeout.
     pub(crate) async fn propose_within(
         &self,
-        command: Command,
+        mut command: Command,
         limit: Duration,
     ) -> Result<CommandOutcome, GroupError> {
+        if command.needs_id() {
+            command = self.identify(RequestId(rand::random(), rand::random()), command, None);
+        }
         let encoded = encode(&command);
         if let Err(refusal) = self.check_command(&command, encoded.len()) {
             return Ok(CommandOutcome::Refused(refusal));
@@ -126,7 +160,7 @@ impl RaftGroup {
             return Ok(AppliedCommand::refused(refusal));
         }
         // Held until the command is applied.
-        let _membership_lock = match self.prepare_membership(&command).await? {
+        let _membership_lock = match self.prepare_membership(command.inner()).await? {
             Ok(lock) => lock,
             Err(refusal) => return Ok(AppliedCommand::refused(refusal)),
         };

@@ -12,7 +12,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::command::{MemberReport, StateCheckpoint};
-use super::{ApplyContext, ClusterState, CommandOutcome, audit, codec};
+use super::{ApplyContext, ClusterState, CommandOutcome, audit, codec, requests};
 
 /// The last checkpoint of this replica and of each control-plane member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,13 +59,14 @@ impl Checkpoints {
 
 impl ClusterState {
     /// The digest of everything that `apply` decides with. Two versions at the same feature level
-    /// compute the same one, so the audit log is not part of it: its sentences may differ.
+    /// compute the same one, so the audit log and the kept results are not part of it: their sentences may differ.
     pub fn digest(&self) -> u64 {
         let content = Self {
             applied_index: None,
             now: UnixMillis::default(),
             audit: audit::AuditLog::default(),
             checkpoints: Checkpoints::default(),
+            requests: requests::RecentRequests::default(),
             ..self.clone()
         };
         let sum = digest(&SHA256, &codec::encode(&content));

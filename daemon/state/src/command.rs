@@ -4,6 +4,7 @@
 //! added, with a default; variants are only added. [`Command::feature_level`] says which of them an
 //! older member understands.
 
+mod request_id;
 mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::request_id::RequestId;
 pub use self::rollout::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use super::authorities::ClusterAuthorities;
 use super::codec::is_default;
@@ -54,6 +56,8 @@ pub enum Command {
     /// An audit entry for an event that changed nothing else: an operator's action outside of the
     /// replicated state, or a rejected peer. The proposer limits the rate of rejections.
     RecordAudit(RecordAudit),
+    /// Applies a command unless its id has a result.
+    Once(Box<IdentifiedCommand>),
     /// No-op. Once it is applied, every earlier entry is applied too (read barrier).
     Barrier,
     /// Raises the cluster's feature level, if every control-plane member supports it.
@@ -97,9 +101,41 @@ pub enum Command {
     DeleteToken(RevokeToken),
 }
 
+/// A command that takes effect once, however often it is proposed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentifiedCommand {
+    pub id: RequestId,
+    /// Log index of the proposer's state before its first attempt. If a later result is evicted, it may be this one's.
+    pub known_index: LogIndex,
+    pub command: Command,
+    /// The part of the operator's reply that the proposer knows, encoded; `None` to keep no reply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reply: Option<Vec<u8>>,
+}
+
 impl Command {
-    /// Returns true if a node may propose it again after a lost reply. A resume or a retry can lead straight to the
-    /// pause for an old API server, and a second one would end that pause unseen.
+    /// Returns the command without its id.
+    pub fn inner(&self) -> &Self {
+        if let Self::Once(once) = self { &once.command } else { self }
+    }
+
+    /// Returns false if it has an id, or if a repetition can undo nothing. Those of every member would displace
+    /// the results of the others.
+    pub const fn needs_id(&self) -> bool {
+        !matches!(
+            self,
+            Self::Once(_)
+                | Self::Barrier
+                | Self::Checkpoint
+                | Self::Admit(_)
+                | Self::Report(_)
+                | Self::RecordEvent(_)
+        )
+    }
+
+    /// Returns true if a node may propose it again after a lost reply, as always with an id.
+    /// Without one, a resume or a retry can lead straight to the pause for an old API server, and a second one
+    /// would end that pause unseen.
     pub const fn is_repeatable(&self) -> bool {
         !matches!(
             self,

@@ -178,7 +178,7 @@ fn report_with_release() -> MemberReport {
     MemberReport { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
 }
 
-fn commands_of_level_two() -> [(&'static str, Command); 10] {
+fn commands_of_level_two() -> [(&'static str, Command); 11] {
     let put = PutOperator {
         public_key: operator_key(210),
         name: "bob".to_owned(),
@@ -193,6 +193,7 @@ fn commands_of_level_two() -> [(&'static str, Command); 10] {
     let consent = ConsentToReset { node: id(1), consent, signature: vec![7; 64] };
     let remove_operator = RemoveOperator { public_key: operator_key(210), by: by(ADMIN) };
     [
+        ("once", once()),
         ("put-operator", Command::PutOperator(put)),
         ("remove-operator", Command::RemoveOperator(remove_operator)),
         ("consent-to-reset", Command::ConsentToReset(consent)),
@@ -210,6 +211,24 @@ fn commands_of_level_two() -> [(&'static str, Command); 10] {
         ),
         ("report-with-releases", Command::Report(report_with_release())),
     ]
+}
+
+fn once() -> Command {
+    Command::Once(Box::new(crate::command::IdentifiedCommand {
+        id: crate::command::RequestId::of(&[b"sample"]).step(1),
+        known_index: LogIndex(7),
+        command: Command::Barrier,
+        reply: Some(vec![8, 200]),
+    }))
+}
+
+#[test]
+fn kept_results_are_read_as_they_were_written() {
+    let mut replica = TestReplica::founded(1);
+    replica
+        .done(Command::Report(MemberReport { feature_level: Some(FeatureLevel(5)), ..report(1) }));
+    replica.done(once());
+    guarded("kept-results", &replica.state.requests);
 }
 
 #[test]
@@ -255,6 +274,7 @@ fn every_command_has_a_sample() {
         Command::Recover(_) => 28,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
+        Command::Once(_) => 31,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -262,7 +282,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..31).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..32).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

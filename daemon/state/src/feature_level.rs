@@ -20,6 +20,9 @@ use super::{
 /// The highest level that this version supports.
 const RELEASED: FeatureLevel = FeatureLevel(5);
 
+/// The level of [`Command::Once`].
+pub const REQUEST_IDS: FeatureLevel = FeatureLevel(5);
+
 /// The level of [`Command::RecordEvent`].
 pub const EVENTS: FeatureLevel = FeatureLevel(3);
 
@@ -44,6 +47,7 @@ impl Command {
     /// other code decides this. A command above the cluster's level is never appended to the log.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
+            Self::Once(once) => once.command.feature_level().max(REQUEST_IDS),
             Self::Remove(RemoveMember { by: AuditActor::RemoteOperator(_), .. })
             | Self::CreateToken(CreateToken { by: AuditActor::RemoteOperator(_), .. })
             | Self::RevokeToken(RevokeToken { by: AuditActor::RemoteOperator(_), .. })

@@ -39,6 +39,7 @@ mod recovery;
 mod releases;
 mod removal;
 mod report;
+mod requests;
 mod reset;
 pub mod rollout;
 pub mod rotation;
@@ -72,6 +73,7 @@ pub use operators::OPERATOR_CHANGES;
 pub use outcome::{CommandOutcome, CommandRefusal, RefusalKind};
 pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
+pub use requests::{KEPT_RESULTS, MAX_KEPT_REPLY, RequestResult};
 pub use reset::{PendingOperatorReset, RESET_WINDOW};
 pub use rollout::Rollout;
 pub use tokens::{TokenRecord, TokenStatus};
@@ -101,6 +103,8 @@ pub struct ClusterState {
     etcd: etcd::EtcdPlan,
     audit: audit::AuditLog,
     checkpoints: checkpoint::Checkpoints,
+    #[serde(skip_serializing_if = "codec::is_default")]
+    requests: requests::RecentRequests,
     #[serde(skip_serializing_if = "config::ConfigHistory::is_empty")]
     config: config::ConfigHistory,
     #[serde(skip_serializing_if = "rollout::Rollouts::is_empty")]
@@ -140,8 +144,17 @@ impl ClusterState {
         self.applied_index = Some(index);
         self.set_time(stamped.now);
         let at = ApplyContext { index, now: self.now };
-        let draft = self.draft_audit_entry(&stamped.command);
-        let outcome = self.dispatch(at, &stamped.command).unwrap_or_else(CommandOutcome::Refused);
+        match &stamped.command {
+            Command::Once(once) if self.feature_level() >= feature_level::REQUEST_IDS => {
+                self.apply_once(at, once)
+            }
+            command => self.apply_command(at, command),
+        }
+    }
+
+    fn apply_command(&mut self, at: ApplyContext, command: &Command) -> CommandOutcome {
+        let draft = self.draft_audit_entry(command);
+        let outcome = self.dispatch(at, command).unwrap_or_else(CommandOutcome::Refused);
         self.push_audit_entry(at, draft, &outcome);
         self.set_first_feature_level();
         outcome
@@ -168,6 +181,9 @@ impl ClusterState {
             Command::RevokeToken(revoke) => self.revoke_token(at, revoke),
             Command::Etcd(change) => self.change_etcd(at, change),
             Command::RecordAudit(record) => self.record_audit(at, record),
+            Command::Once(_) => {
+                Err(CommandRefusal::new(RefusalKind::Invalid, "a command has one id"))
+            }
             Command::Barrier => Ok(CommandOutcome::Unchanged),
             Command::RaiseFeatureLevel(raise) => self.raise_feature_level(raise),
             Command::Checkpoint => Ok(self.take_checkpoint(at)),

@@ -22,6 +22,16 @@ use super::{
     TokenRecord, TokenStatus, limits,
 };
 
+/// The archives of images that every node keeps.
+pub fn image_archives(state: &ClusterState) -> wire::ImageArchivesReply {
+    let archives = state.image_archives().iter().map(|archive| wire::ImageArchive {
+        digest: archive.digest.to_string(),
+        size: archive.size,
+        images: archive.images.iter().cloned().collect(),
+    });
+    wire::ImageArchivesReply { archives: archives.collect() }
+}
+
 /// The view of the cluster for every member, workers included.
 pub fn cluster_view(state: &ClusterState) -> ClusterView {
     let birth = state.birth();

@@ -11,6 +11,9 @@ pub const ALPN_NODE: &[u8] = b"muster-node/1";
 /// gRPC metadata key that names the target node of a call.
 pub const NODE_METADATA: &str = "muster-node";
 
+/// gRPC metadata key of a change: a text that all its attempts share, so that it takes effect once.
+pub const REQUEST_ID_METADATA: &str = "muster-request-id";
+
 /// gRPC metadata key of an error: the node that the call is about did not answer the node that took it.
 pub const SILENT_NODE_METADATA: &str = "muster-silent-node";
 
