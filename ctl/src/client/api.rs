@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use muster_types::wire::NODE_METADATA;
+use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Response, Status};
@@ -42,6 +42,8 @@ pub(crate) struct ApiClient {
     session: Option<Session>,
     /// An attempt of the last call has an unknown outcome.
     is_unconfirmed: bool,
+    /// Shared by the attempts of the last call, so that a change takes effect once.
+    request_id: u64,
 }
 
 impl ApiClient {
@@ -59,6 +61,7 @@ impl ApiClient {
             timeout,
             session: None,
             is_unconfirmed: false,
+            request_id: 0,
         }
     }
 
@@ -78,6 +81,7 @@ impl ApiClient {
             timeout: *timeout,
             session,
             is_unconfirmed: false,
+            request_id: 0,
         })
     }
 
@@ -176,6 +180,7 @@ impl ApiClient {
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
         self.is_unconfirmed = false;
+        self.request_id = rand::random();
         match self.repeat((kind, what), message, call).await {
             Err(error) if kind == CallIdempotency::IdempotentChange && self.is_unconfirmed => {
                 Err(CallError::Unconfirmed(Box::new(error)))
@@ -319,6 +324,7 @@ impl ApiClient {
         if let Some(node) = &self.node {
             request.metadata_mut().insert(NODE_METADATA, node.clone());
         }
+        request.metadata_mut().insert(REQUEST_ID_METADATA, self.request_id.into());
         request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         request
     }

@@ -1,4 +1,5 @@
 //! Controllers that record events and export the audit log.
 
+pub(crate) mod deferred;
 pub mod events;
 pub mod file;

@@ -1,8 +1,9 @@
-//! Actions on etcd without a majority: none is done that the audit log cannot record.
+//! Actions on etcd without a majority: a backup is audited later, and nothing is changed.
 
 use anyhow::{Context as _, Result, ensure};
 use muster_messages::operator::EtcdDefragRequest;
-use muster_tests::lab::inside;
+use muster_tests::cluster::eventually;
+use muster_tests::lab::{inside, run};
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, scenario};
 use muster_types::wire::{NODE_METADATA, NOT_BEGUN_METADATA};
@@ -19,8 +20,33 @@ fn defrag_error(cluster: &LabCluster, operator: &OperatorCredentials) -> Result<
     })
 }
 
-/// A certificate, a copy of all data and a defragmentation were given or done after 8 s, without a
-/// trace in the cluster.
+/// A snapshot and a short-lived certificate are given out, but only with an entry on the node's disk.
+fn back_up_without_quorum(cluster: &LabCluster, out: &std::path::Path) -> Result<()> {
+    let path = |name: &str| out.join(name).display().to_string();
+    let (snapshot, client) = (path("early.db"), path("early"));
+    let commands = [
+        &["etcd", "snapshot", &snapshot][..],
+        &["etcd", "client-config", "--ttl", "24h", "--out", &client],
+    ];
+    let obstacle = cluster.node("cp-1").host.dir().join("state/deferred-audit");
+    std::fs::write(&obstacle, "")?;
+    for args in commands {
+        let error = cluster.ctl_at("cp-1", args)?.failure(3)?;
+        ensure!(error.contains("nothing was done, because the audit log"), "{args:?}: {error}");
+    }
+    ensure!(std::fs::read_dir(out)?.next().is_none(), "something was written");
+    std::fs::remove_file(obstacle)?;
+    for args in commands {
+        cluster.ctl_at("cp-1", args)?.success()?;
+    }
+    run("etcdctl", &["snapshot", "status", &snapshot])?;
+    let certificate = path("early/client.crt");
+    let lasts =
+        |seconds| run("openssl", &["x509", "-in", &certificate, "-checkend", seconds]).is_ok();
+    ensure!(lasts("3000") && !lasts("4000"), "the certificate does not last an hour");
+    Ok(())
+}
+
 #[test]
 fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
     scenario("unaudited", |lab| {
@@ -35,16 +61,10 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         std::fs::create_dir_all(&out)?;
         let path = |name: &str| out.join(name).display().to_string();
         let (snapshot, client) = (path("snapshot"), path("client"));
-        for args in [
-            &["etcd", "snapshot", snapshot.as_str()][..],
-            &["etcd", "client-config", "--out", client.as_str()],
-            &["etcd", "defrag", "-n", "cp-1"],
-        ] {
-            let error = cluster.ctl_at("cp-1", args)?.failure(3)?;
-            ensure!(error.contains("nothing was done, because the audit log"), "{args:?}: {error}");
-            ensure!(error.contains("no leader answered"), "{args:?}: {error}");
-        }
-        ensure!(std::fs::read_dir(&out)?.next().is_none(), "something was written");
+        let error = cluster.ctl_at("cp-1", &["etcd", "defrag", "-n", "cp-1"])?.failure(3)?;
+        ensure!(error.contains("nothing was done, because the audit log"), "{error}");
+        ensure!(error.contains("no leader answered"), "{error}");
+        back_up_without_quorum(&cluster, &out)?;
         // This one fails before its audit entry, because that etcd is off. Its outcome is known too.
         let error = cluster.ctl_at("cp-1", &["etcd", "defrag", "-n", "cp-2"])?.failure(3)?;
         ensure!(error.contains("the etcd of cp-2 does not answer"), "{error}");
@@ -53,16 +73,25 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         ensure!(status.metadata().contains_key(NOT_BEGUN_METADATA), "{status:?}");
         ensure!(!status.message().contains("audit log"), "{status:?}");
 
-        for name in ["cp-2", "cp-3"] {
-            cluster.start(name)?;
-        }
+        cluster.kill("cp-1")?;
+        cluster.start_all()?;
         cluster.until_healthy()?;
         // A refused action's entry may be committed with the others' return. It never says "ok".
-        let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?;
-        let entries = audit["entries"].as_array().cloned().unwrap_or_default();
-        for entry in entries.iter().filter(|entry| entry["actor"] == "admin") {
-            ensure!(entry["outcome"] == "begun", "{entry}");
-        }
+        eventually("the deferred entries", || {
+            let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?;
+            let entries = audit["entries"].as_array().into_iter().flatten();
+            let done: Vec<_> =
+                entries.filter(|e| e["actor"] == "admin" && e["outcome"] != "begun").collect();
+            ensure!(
+                done.iter().map(|e| &e["action"]).eq(["etcd-snapshot", "etcd-client-certificate"]),
+                "{audit}"
+            );
+            for entry in done {
+                ensure!(entry["outcome"] == "ok", "{entry}");
+                ensure!(entry["subject"].to_string().contains("without quorum at 2"), "{entry}");
+            }
+            Ok(())
+        })?;
         cluster.ctl(&["etcd", "client-config", "--out", &client])?.success()?;
         cluster.ctl(&["etcd", "defrag", "-n", "cp-1"])?.success()?;
         cluster.ctl(&["etcd", "snapshot", &snapshot])?.success()?;

@@ -8,10 +8,11 @@ use futures::stream;
 use muster_messages::operator as wire;
 use muster_services::BoxStream;
 use muster_types::LogIndex;
+use muster_types::error::chain;
 use muster_types::limits::MAX_STREAMED_ENTRIES;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::OperatorContext;
 use super::audit_outcome::BegunAction;
@@ -101,8 +102,49 @@ impl OperatorContext {
         action: AuditAction,
         subject: &str,
     ) -> Result<BegunAction, Status> {
+        let record = self.begun_record(caller, action, subject);
+        let recorded = self.propose_audit(Command::RecordAudit(record.clone())).await;
+        recorded.map_err(|error| not_begun(not_recorded(&error)))?;
+        Ok(BegunAction { group: self.group.clone(), record: Some(record), deferred: None })
+    }
+
+    /// Like [`Self::record_audit`], for an action that a recovery needs. Without a quorum, this node keeps the
+    /// entries on its disk until the group can take them.
+    pub(super) async fn record_audit_or_defer(
+        &self,
+        caller: &CallContext,
+        action: AuditAction,
+        subject: &str,
+    ) -> Result<BegunAction, Status> {
+        match self.record_audit(caller, action, subject).await {
+            Err(error) if error.code() == Code::Unavailable => {}
+            recorded => return recorded,
+        }
+        let subject = format!(
+            "{subject}, without quorum at {}",
+            cluster_now(&self.group.state()).to_rfc3339()
+        );
+        let record = self.begun_record(caller, action, &subject);
+        let written = timeout(AUDIT_TIMEOUT, self.deferred_audit.record(record.clone())).await;
+        written.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
+            let why = format!(
+                "there is no quorum, and this node cannot keep the entry: {}",
+                chain(&error)
+            );
+            not_begun(not_recorded(&Status::unavailable(why)))
+        })?;
+        let deferred = Some(self.deferred_audit.clone());
+        Ok(BegunAction { group: self.group.clone(), record: Some(record), deferred })
+    }
+
+    fn begun_record(
+        &self,
+        caller: &CallContext,
+        action: AuditAction,
+        subject: &str,
+    ) -> RecordAudit {
         let has_address = caller.actor.origin().is_some();
-        let record = RecordAudit {
+        RecordAudit {
             by: self.group.me(),
             operator: Some(caller.key),
             action: action.to_string(),
@@ -110,14 +152,11 @@ impl OperatorContext {
             outcome: AuditEntry::BEGUN.to_owned(),
             address: has_address.then_some(caller.address),
             is_denial: false,
-        };
-        let recorded = self.propose_audit(Command::RecordAudit(record.clone())).await;
-        recorded.map_err(|error| not_begun(not_recorded(&error)))?;
-        Ok(BegunAction { group: self.group.clone(), record: Some(record) })
+        }
     }
 
     /// Proposes an entry. Fails at once if this node has had no leader for longer than an election.
-    async fn propose_audit(&self, record: Command) -> Result<(), Status> {
+    pub(super) async fn propose_audit(&self, record: Command) -> Result<(), Status> {
         let waited = self.group.leaderless_for();
         if waited > AUDIT_TIMEOUT {
             return Err(unavailable(&GroupError::NoLeader { waited }));
@@ -164,7 +203,7 @@ impl AuditFollower {
     }
 }
 
-fn not_recorded(error: &Status) -> Status {
+pub(super) fn not_recorded(error: &Status) -> Status {
     let why = error.message();
     let text = format!("nothing was done, because the audit log cannot record it: {why}");
     Status::new(error.code(), text)

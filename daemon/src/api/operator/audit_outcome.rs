@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 use tracing::warn;
 
+use crate::audit::deferred::DeferredAudit;
 use crate::raft::RaftGroup;
 
 /// Time for which a reply waits for the entry. The action is over, so the entry may also follow.
@@ -21,6 +22,8 @@ pub(super) struct BegunAction {
     pub(super) group: RaftGroup,
     /// `None` once the result is proposed.
     pub(super) record: Option<RecordAudit>,
+    /// Takes the result too, if the action has begun without a quorum.
+    pub(super) deferred: Option<DeferredAudit>,
 }
 
 impl BegunAction {
@@ -62,11 +65,16 @@ impl BegunAction {
 
     fn propose(&mut self, outcome: String) -> Option<tokio::task::JoinHandle<()>> {
         let (group, record) = (self.group.clone(), RecordAudit { outcome, ..self.record.take()? });
+        let deferred = self.deferred.take();
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
-            if !matches!(
-                group.propose(Command::RecordAudit(record.clone())).await,
-                Ok(CommandOutcome::Done)
-            ) {
+            let is_recorded = match deferred {
+                Some(deferred) => deferred.record(record.clone()).await.is_ok(),
+                None => matches!(
+                    group.propose(Command::RecordAudit(record.clone())).await,
+                    Ok(CommandOutcome::Done)
+                ),
+            };
+            if !is_recorded {
                 let RecordAudit { action, subject, outcome, .. } = record;
                 warn!(action, subject, outcome, "the audit log lacks the result of an action");
             }

@@ -119,8 +119,8 @@ impl OperatorContext {
         let unchecked = self.check_flags(caller, &reply.changes, &request).await?;
         reply.problems.extend(unchecked);
         let files = apply.files.clone();
-        reply.changed =
-            self.propose(Command::ApplyConfig(Box::new(apply))).await? == CommandOutcome::Done;
+        reply.changed = self.commit(caller, Command::ApplyConfig(Box::new(apply)), &reply).await?
+            == CommandOutcome::Done;
         // The version of another operator may be current by now.
         let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
         reply.version = own.map_or(reply.version, |own| own.version.0);
@@ -198,7 +198,7 @@ impl OperatorContext {
     ) -> Result<wire::ConfirmConfigReply, Status> {
         let version = ConfigVersion(request.version);
         let confirm = ConfirmConfig { version, by: caller.actor };
-        self.propose(Command::ConfirmConfig(confirm)).await?;
+        self.commit(caller, Command::ConfirmConfig(confirm), &()).await?;
         Ok(wire::ConfirmConfigReply {})
     }
 

@@ -13,12 +13,14 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use crate::audit::deferred::DeferredAudit;
 use crate::etcd::clients::{CreateEtcdClientError, EtcdClients};
 use crate::etcd::comparison::EtcdDataComparison;
 use crate::machine::calls::NodeCalls;
 use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
 use crate::raft::grpc_status::unavailable;
+use muster_state::command::RequestId;
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, OPERATOR_CHANGES,
     OperatorOrigin, RefusalKind,
@@ -36,6 +38,7 @@ pub struct OperatorContext {
     pub(super) endpoint: Endpoint,
     etcd: Mutex<EtcdClients>,
     pub(super) etcd_comparison: EtcdDataComparison,
+    pub(super) deferred_audit: DeferredAudit,
 }
 
 /// The author of a call, and the node that the call names.
@@ -49,6 +52,8 @@ pub(super) struct CallContext {
     pub(super) node: Option<String>,
     /// Time at which the caller gives up; `None` if it has set no limit.
     pub(super) deadline: Option<Instant>,
+    /// Shared by all attempts of a change; `None` if the caller has sent no id.
+    pub(super) request: Option<RequestId>,
 }
 
 impl CallContext {
@@ -75,7 +80,8 @@ impl OperatorContext {
         liveness: watch::Receiver<LivenessView>,
     ) -> Self {
         let (etcd, etcd_comparison) = Default::default();
-        Self { group, node_calls, liveness, endpoint, etcd, etcd_comparison }
+        let deferred_audit = DeferredAudit::in_state_dir(&node_calls.disruptions.paths.state_dir);
+        Self { group, node_calls, liveness, endpoint, etcd, etcd_comparison, deferred_audit }
     }
 
     /// Returns the author of an operator's commands, with its address if every member can read it.
@@ -124,11 +130,7 @@ impl OperatorContext {
     /// Proposes a command to the group. A refusal becomes an error.
     pub(super) async fn propose(&self, command: Command) -> Result<CommandOutcome, Status> {
         let outcome = self.group.propose(command).await.map_err(|e| unavailable(&e))?;
-        outcome.into_result().map_err(|refusal| {
-            let mut status = refusal_status(refusal);
-            status.metadata_mut().insert(AUDITED_METADATA, MetadataValue::from_static("true"));
-            status
-        })
+        outcome.into_result().map_err(audited_refusal)
     }
 
     /// Runs `work` with the etcd clients locked. `work` is synchronous, so no await holds the lock.
@@ -144,6 +146,13 @@ impl OperatorContext {
 /// Marks the error of a call that must not run twice: it has certainly not begun.
 pub(super) fn not_begun(mut status: Status) -> Status {
     status.metadata_mut().insert(NOT_BEGUN_METADATA, MetadataValue::from_static("true"));
+    status
+}
+
+/// Converts the refusal of a command that has reached the group.
+pub(super) fn audited_refusal(refusal: CommandRefusal) -> Status {
+    let mut status = refusal_status(refusal);
+    status.metadata_mut().insert(AUDITED_METADATA, MetadataValue::from_static("true"));
     status
 }
 

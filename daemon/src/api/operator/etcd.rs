@@ -193,8 +193,9 @@ impl OperatorContext {
         let member = self.etcd_of(&state, &node)?;
         own_status(&state, &node, &member).await?;
         let pieces = snapshot::stream(&member).await.map_err(|e| call_status(&e))?;
-        let action =
-            self.record_audit(caller, AuditAction::EtcdSnapshot, &self.name(&node)).await?;
+        let action = self
+            .record_audit_or_defer(caller, AuditAction::EtcdSnapshot, &self.name(&node))
+            .await?;
         Ok(action.finish_with(Box::pin(pieces.map(|piece| match piece {
             Ok(body) => Ok(wire::EtcdSnapshotChunk { body }),
             Err(error) => Err(call_status(&error)),
@@ -329,17 +330,19 @@ impl OperatorContext {
             .map_err(|error| Status::invalid_argument(chain(&error)))?;
         let lifetime = self.within_access(caller, lifetime(request.ttl_ms)?);
         let name = state.operator(&caller.key).map_or("operator", |operator| &operator.name);
+        let subject = format!("operator {name}");
+        let action = self
+            .record_audit_or_defer(caller, AuditAction::EtcdClientCertificate, &subject)
+            .await?;
+        // A node that is cut off may not know that the operator was removed, and a certificate cannot be revoked.
+        let lifetime = if action.deferred.is_some() { lifetime.min(DEFAULT_TTL) } else { lifetime };
         let profile = CertificateProfile::EtcdClient {
             common_name: etcd_clients::common_name(name),
             lifetime,
         };
-        let leaf = leaf::issue(authority, &profile, &key, clock::now())
-            .map_err(|error| Status::internal(chain(&error)))?;
+        let leaf = leaf::issue(authority, &profile, &key, clock::now());
+        let leaf = action.finish(leaf.map_err(|error| Status::internal(chain(&error)))).await?;
         let endpoints = etcd_clients::members(&state).map(|(_, address)| url(address)).collect();
-        let subject = format!("operator {name}");
-        let action =
-            self.record_audit(caller, AuditAction::EtcdClientCertificate, &subject).await?;
-        action.finish(Ok(())).await?;
         Ok(wire::EtcdClientConfigReply {
             certificate_pem: leaf.to_pem(),
             authority_pem: state.trusted_pem(RotatedKey::Authority(authority.kind())),

@@ -117,7 +117,7 @@ impl OperatorContext {
         let (digest, size) = (signed.digest(), signed.manifest().size());
         let add =
             AddImageArchive { archive: ImageArchive { digest, size, images }, by: caller.actor };
-        self.propose(Command::AddImageArchive(add)).await?;
+        self.commit(caller, Command::AddImageArchive(add), &()).await?;
         self.list_image_archives(caller, wire::ListImageArchivesRequest {}).await
     }
 
@@ -126,13 +126,7 @@ impl OperatorContext {
         _: &CallContext,
         _: wire::ListImageArchivesRequest,
     ) -> Result<wire::ImageArchivesReply, Status> {
-        let state = self.current().await?;
-        let archives = state.image_archives().iter().map(|archive| wire::ImageArchive {
-            digest: archive.digest.to_string(),
-            size: archive.size,
-            images: archive.images.iter().cloned().collect(),
-        });
-        Ok(wire::ImageArchivesReply { archives: archives.collect() })
+        Ok(muster_state::view::image_archives(&*self.current().await?))
     }
 
     pub(super) async fn remove_image_archive(
@@ -155,7 +149,7 @@ impl OperatorContext {
             )));
         };
         let remove = RemoveImageArchive { digest, by: caller.actor };
-        self.propose(Command::RemoveImageArchive(remove)).await?;
+        self.commit(caller, Command::RemoveImageArchive(remove), &()).await?;
         self.list_image_archives(caller, wire::ListImageArchivesRequest {}).await
     }
 }

@@ -29,6 +29,7 @@ mod overlapping_calls;
 mod recovery;
 mod releases;
 mod removal;
+mod retries;
 mod rollout_request;
 mod rollouts;
 mod server;
@@ -66,7 +67,7 @@ impl OperatorService {
 
 /// Returns the caller, and the node that a call names. [`access`] has checked the call at its headers, but the
 /// caller may have held the request back since.
-fn caller<T>(
+fn caller<T: prost::Message>(
     context: &OperatorContext,
     method: OperatorMethod,
     request: &Request<T>,
@@ -79,7 +80,9 @@ fn caller<T>(
     let (node, timeout) = (target(request)?, timeout_of(request.metadata().as_ref()));
     access::check(&context.group, &peer.key, method, node.as_deref())?;
     let deadline = timeout.and_then(|timeout| tokio::time::Instant::now().checked_add(timeout));
-    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, deadline })
+    let encoded = || request.get_ref().encode_to_vec();
+    let request = retries::request_id(&peer.key, method, request.metadata(), &encoded)?;
+    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, deadline, request })
 }
 
 /// Returns the node that a call names in its metadata.
@@ -113,7 +116,8 @@ macro_rules! answer_calls {
                     ) -> ReplyFuture<'_, $reply> {
                         Box::pin(async move {
                             let caller = caller(context, OperatorMethod::$call, &request)?;
-                            context.$method(&caller, request.into_inner()).await.map(Response::new)
+                            let handler = Box::pin(context.$method(&caller, request.into_inner()));
+                            context.answer_once(&caller, OperatorMethod::$call, handler).await.map(Response::new)
                         })
                     }
                     answer(&self.context, request)

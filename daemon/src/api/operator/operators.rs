@@ -24,7 +24,7 @@ impl OperatorContext {
     ) -> Result<wire::AddOperatorReply, Status> {
         let put = parse_add_operator(caller.actor, request)?;
         check_nodes(&*self.before_change().await?, &put).map_err(refusal_status)?;
-        Ok(wire::AddOperatorReply { operator: Some(self.put_operator(put).await?) })
+        Ok(wire::AddOperatorReply { operator: Some(self.put_operator(caller, put).await?) })
     }
 
     pub(super) async fn change_operator(
@@ -36,12 +36,16 @@ impl OperatorContext {
         let known = find(&state, &request.name).map_err(refusal_status)?;
         let put = parse_change_operator(caller.actor, known, request, cluster_now(&state))?;
         check_nodes(&state, &put).map_err(refusal_status)?;
-        Ok(wire::ChangeOperatorReply { operator: Some(self.put_operator(put).await?) })
+        Ok(wire::ChangeOperatorReply { operator: Some(self.put_operator(caller, put).await?) })
     }
 
-    async fn put_operator(&self, put: PutOperator) -> Result<wire::OperatorAccount, Status> {
+    async fn put_operator(
+        &self,
+        caller: &CallContext,
+        put: PutOperator,
+    ) -> Result<wire::OperatorAccount, Status> {
         let key = put.public_key;
-        self.propose(Command::PutOperator(put)).await?;
+        self.commit(caller, Command::PutOperator(put), &()).await?;
         let state = self.current().await?;
         let operator = state.operator(&key);
         let operator = operator.ok_or_else(|| Status::not_found("it was removed meanwhile"))?;
@@ -57,8 +61,10 @@ impl OperatorContext {
         let known = find(&state, &request.name).map_err(refusal_status)?;
         let removed = view::operator(known, cluster_now(&state));
         let (public_key, by) = (known.public_key, caller.actor);
-        self.propose(Command::RemoveOperator(RemoveOperator { public_key, by })).await?;
-        Ok(wire::RemoveOperatorReply { operator: Some(removed) })
+        let reply = wire::RemoveOperatorReply { operator: Some(removed) };
+        self.commit(caller, Command::RemoveOperator(RemoveOperator { public_key, by }), &reply)
+            .await?;
+        Ok(reply)
     }
 
     pub(super) async fn list_operators(

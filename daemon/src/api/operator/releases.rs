@@ -48,14 +48,15 @@ impl OperatorContext {
         if !is_known {
             stored.set_uploaded_at(Some(Instant::now().into_std()));
         }
-        if stored.is_complete() && !is_known {
-            self.propose(command).await?;
-        }
         let missing = if is_known { Vec::new() } else { missing };
-        Ok(wire::ImportReleaseReply {
+        let reply = wire::ImportReleaseReply {
             node: self.name(&self.group.me()),
             missing: missing.into_iter().filter_map(|number| u32::try_from(number).ok()).collect(),
-        })
+        };
+        if stored.is_complete() && !is_known {
+            self.commit(caller, command, &reply).await?;
+        }
+        Ok(reply)
     }
 
     pub(super) async fn upload_release_chunk(
@@ -113,11 +114,17 @@ impl OperatorContext {
                 known.collect::<Vec<_>>().join(", ")
             )));
         }
-        for release in &found {
-            let remove = RemoveRelease { digest: release.digest, by: caller.actor };
-            self.propose(Command::RemoveRelease(remove)).await?;
+        let reply =
+            wire::RemoveReleaseReply { removed: u32::try_from(found.len()).unwrap_or(u32::MAX) };
+        let remove = |release: &Release| {
+            Command::RemoveRelease(RemoveRelease { digest: release.digest, by: caller.actor })
+        };
+        // One for each architecture. The last command completes the request.
+        for release in &found[1..] {
+            self.propose(remove(release)).await?;
         }
-        Ok(wire::RemoveReleaseReply { removed: u32::try_from(found.len()).unwrap_or(u32::MAX) })
+        self.commit(caller, remove(found[0]), &reply).await?;
+        Ok(reply)
     }
 }
 

@@ -150,7 +150,7 @@ impl OperatorContext {
         let control = parse_control(&state, caller.actor, &request).map_err(refusal_status)?;
         let Some(control) = control else { return Ok(wire::ControlRolloutReply::default()) };
         let id = control.rollout;
-        self.propose(Command::ControlRollout(control)).await?;
+        self.commit(caller, Command::ControlRollout(control), &()).await?;
         let state = self.current().await?;
         // A rotation may have begun its next phase.
         let nonce = state.rollouts().find(|rollout| rollout.id == id).map(|rollout| rollout.nonce);

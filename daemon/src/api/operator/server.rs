@@ -59,6 +59,7 @@ pub async fn serve(
     let is_operator = move |key: &OperatorKey| known(key).is_some();
     let tls = operator_server_config(move || certificate.borrow().clone(), is_operator);
     let (ready, connections) = mpsc::channel(16);
+    let deferred = context.deferred_audit.clone();
     let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -71,8 +72,9 @@ pub async fn serve(
     let admission = Admission { tls: Arc::new(tls), role_of, denials };
     let accepted = listen::listen(listener, admission, ready, stop.clone());
     let checked = report_health(health, group.clone(), stop.clone());
-    let recorded = denials::record(reported, group, stop.clone());
-    if let (Err(error), (), (), ()) = tokio::join!(served, accepted, checked, recorded) {
+    let recorded = denials::record(reported, group.clone(), stop.clone());
+    let deferred = deferred.run(&group, &stop);
+    if let (Err(error), ..) = tokio::join!(served, accepted, checked, recorded, deferred) {
         error!(error = chain(&error), "operator API server failed");
     }
 }

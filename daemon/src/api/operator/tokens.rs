@@ -29,7 +29,7 @@ impl OperatorContext {
             ));
         }
         let token = create.token.clone();
-        self.propose(Command::CreateToken(create)).await?;
+        self.commit(caller, Command::CreateToken(create), &()).await?;
         let token = self.updated_token(&token, |_, _| true).await?;
         Ok(wire::CreateTokenReply { token: Some(token) })
     }
@@ -45,7 +45,7 @@ impl OperatorContext {
             return Ok(wire::RevokeTokenReply { token: Some(deleted) });
         }
         let revoke = RevokeToken { token: token.clone(), by: caller.actor };
-        self.propose(Command::RevokeToken(revoke)).await?;
+        self.commit(caller, Command::RevokeToken(revoke), &()).await?;
         let revoked = |token: &TokenRecord, now| token.status(now) == TokenStatus::Revoked;
         let token = self.updated_token(&token, revoked).await?;
         Ok(wire::RevokeTokenReply { token: Some(token) })
