@@ -5,6 +5,7 @@ mod addresses;
 mod bad_releases;
 mod clocks;
 mod copied_members;
+mod exactly_once;
 mod failures;
 mod partitions;
 mod reboots;

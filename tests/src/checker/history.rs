@@ -3,7 +3,7 @@
 //! Times are microseconds of one clock, that of the process with all clients. A call that did not
 //! succeed may have taken effect, or may still do so: its write has no end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -47,6 +47,21 @@ pub type SetHistory = ObjectHistory<BTreeSet<u64>>;
 /// Register: a read returns the last value written, `None` before the first write.
 pub type RegisterHistory = ObjectHistory<Option<u64>>;
 
+/// The replies to two attempts of one write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RepeatedWrite {
+    pub value: u64,
+    pub first: String,
+    pub again: String,
+}
+
+/// A register whose writes last from their first attempt to the reply to the last.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct RetryHistory {
+    pub register: RegisterHistory,
+    pub repeated: Vec<RepeatedWrite>,
+}
+
 /// The cluster id that a node reported, or that its disk holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClusterIdReport {
@@ -64,5 +79,7 @@ pub struct OperationHistory {
     pub keys: SetHistory,
     /// One key in etcd.
     pub register: RegisterHistory,
+    /// Objects of Muster whose writes were sent twice, by name.
+    pub retried: BTreeMap<&'static str, RetryHistory>,
     pub cluster_ids: Vec<ClusterIdReport>,
 }

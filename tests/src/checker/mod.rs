@@ -11,6 +11,7 @@ pub mod clients;
 pub mod history;
 pub mod inject;
 pub mod invariants;
+pub mod lost_replies;
 pub mod run;
 pub mod schedule;
 pub mod workload;

@@ -18,6 +18,7 @@ pub mod no_phantom_value;
 pub mod no_stale_read;
 pub mod one_cluster;
 pub mod reads_agree;
+pub mod same_reply;
 #[cfg(test)]
 mod search;
 mod set;
@@ -41,6 +42,10 @@ pub fn check(history: &OperationHistory) -> Vec<(&'static str, InvariantViolatio
     add("muster's tokens", check_set(&history.tokens));
     add("etcd's keys", check_set(&history.keys));
     add("etcd's register", check_register(&history.register));
+    for (object, retried) in &history.retried {
+        add(object, check_register(&retried.register));
+        add(object, same_reply::check(&retried.repeated));
+    }
     add("clusters", one_cluster::check(&history.cluster_ids));
     found
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::checker::history::{ClusterIdReport, ReadOperation};
+use crate::checker::history::{ClusterIdReport, ReadOperation, RepeatedWrite};
 
 /// A violated invariant, with the operations that show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub enum InvariantViolation {
     OutOfOrder { missing: u64, shown: u64, read: ReadSummary },
     /// Each of two register values has to come before the other.
     Cycle { one: u64, other: u64, why: String },
+    /// The repetition of a request got another reply.
+    OtherReply(RepeatedWrite),
     /// Nodes belong to different clusters.
     TwoClusters { one: ClusterIdReport, other: ClusterIdReport },
 }
@@ -68,6 +70,9 @@ impl fmt::Display for InvariantViolation {
             ),
             Self::Cycle { one, other, why } => {
                 write!(f, "register: {one} and {other} each come before the other: {why}")
+            }
+            Self::OtherReply(RepeatedWrite { value, first, again }) => {
+                write!(f, "the write of {value} got {first}, and its repetition {again}")
             }
             Self::TwoClusters { one, other } => write!(
                 f,
