@@ -37,6 +37,11 @@ impl EncryptionKey {
         HEXLOWER.encode(&digest(&SHA256, &self.0.0).as_ref()[..8])
     }
 
+    /// The key itself.
+    pub fn expose_bytes(&self) -> &[u8] {
+        &self.0.0
+    }
+
     /// The key in base64.
     pub fn expose(&self) -> Zeroizing<String> {
         Zeroizing::new(BASE64.encode(&self.0.0))

@@ -205,6 +205,7 @@ impl ClusterState {
             | Command::EndTrial(_)
             | Command::Remove(_)
             | Command::Recover(_)
+            | Command::RestoreEtcd(_)
             | Command::AddImageArchive(_)
             | Command::RemoveImageArchive(_)
             | Command::AddRelease(_)
@@ -273,6 +274,7 @@ impl ClusterState {
                 AuditAction::RemoveNode,
                 self.actor_name(&AuditActor::Node(remove.node)),
             ),
+            Command::RestoreEtcd(step) => self.describe_restore(step),
             Command::Recover(recover) => {
                 (recover.by, AuditAction::Recover, self.describe_recovery(recover))
             }

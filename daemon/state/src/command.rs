@@ -4,6 +4,7 @@
 //! added, with a default; variants are only added. [`Command::feature_level`] says which of them an
 //! older member understands.
 
+mod restore;
 mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::restore::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
 pub use self::rollout::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use super::authorities::ClusterAuthorities;
 use super::codec::is_default;
@@ -92,6 +94,8 @@ pub enum Command {
     AddImageArchive(AddImageArchive),
     /// Removes an archive of images. A repetition is harmless.
     RemoveImageArchive(RemoveImageArchive),
+    /// One step of a restore of etcd. A repetition is harmless.
+    RestoreEtcd(EtcdRestoreStep),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),

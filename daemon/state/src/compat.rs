@@ -154,6 +154,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     commands.push(("add-release-with-kubernetes", add(release)));
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
+    commands.extend(crate::restore::tests::samples());
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands
 }
@@ -253,6 +254,7 @@ fn every_command_has_a_sample() {
         Command::EnableKubernetes(_) => 26,
         Command::RecordEvent(_) => 27,
         Command::Recover(_) => 28,
+        Command::RestoreEtcd(_) => 31,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
     };
@@ -262,7 +264,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..31).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..32).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

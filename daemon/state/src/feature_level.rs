@@ -29,6 +29,9 @@ pub const NEWER_ROLLOUTS: FeatureLevel = FeatureLevel(3);
 /// The level of [`Command::Recover`].
 pub const RECOVERY: FeatureLevel = FeatureLevel(3);
 
+/// The level of [`Command::RestoreEtcd`].
+pub const ETCD_RESTORE: FeatureLevel = FeatureLevel(5);
+
 /// The level of archives of images that every node keeps.
 const IMAGE_ARCHIVES: FeatureLevel = FeatureLevel(3);
 
@@ -59,6 +62,7 @@ impl Command {
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
             Self::RecordEvent(_) => EVENTS,
             Self::Recover(_) => RECOVERY,
+            Self::RestoreEtcd(_) => ETCD_RESTORE,
             Self::AddImageArchive(_) | Self::RemoveImageArchive(_) => IMAGE_ARCHIVES,
             Self::FoundCluster(_)
             | Self::InstallAuthorities(_)

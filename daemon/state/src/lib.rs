@@ -40,6 +40,7 @@ mod releases;
 mod removal;
 mod report;
 mod reset;
+mod restore;
 pub mod rollout;
 pub mod rotation;
 #[cfg(test)]
@@ -73,6 +74,7 @@ pub use outcome::{CommandOutcome, CommandRefusal, RefusalKind};
 pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
 pub use reset::{PendingOperatorReset, RESET_WINDOW};
+pub use restore::{EtcdRestore, EtcdRestorePhase};
 pub use rollout::Rollout;
 pub use tokens::{TokenRecord, TokenStatus};
 
@@ -99,6 +101,8 @@ pub struct ClusterState {
     members: members::Registry,
     tokens: tokens::Tokens,
     etcd: etcd::EtcdPlan,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etcd_restore: Option<EtcdRestore>,
     audit: audit::AuditLog,
     checkpoints: checkpoint::Checkpoints,
     #[serde(skip_serializing_if = "config::ConfigHistory::is_empty")]
@@ -185,6 +189,7 @@ impl ClusterState {
             Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),
             Command::RecordEvent(record) => Ok(self.record_event(at, record)),
             Command::Recover(recover) => self.recover(at, recover),
+            Command::RestoreEtcd(step) => self.restore_etcd(at, step),
             Command::AddImageArchive(add) => self.add_image_archive(add),
             Command::RemoveImageArchive(remove) => self.remove_image_archive(remove),
             #[cfg(feature = "next")]

@@ -150,8 +150,16 @@ fn etcd_source(
     }
     let candidates = holders(plan.voters()).all().filter(|(_, has_data)| *has_data);
     let newest = candidates.map(|(node, _)| node);
+    let can_restore = state.feature_level() >= super::feature_level::ETCD_RESTORE;
     match newest.max_by_key(|node| (log(node), Some(*node) == raft_source)) {
         Some(node) => Ok(Some(node)),
+        // Raft continues without etcd, and a restore follows.
+        None if can_restore && raft_source.is_some() => Ok(None),
+        None if can_restore => Err(CommandRefusal::new(
+            RefusalKind::QuorumAtRisk,
+            "no control-plane node that answers has the data of an etcd voter; start another one, or run \
+             `musterctl etcd restore FILE`",
+        )),
         None => Err(CommandRefusal::new(
             RefusalKind::QuorumAtRisk,
             "no control-plane node that answers has the data of an etcd voter; start another one, or found \
@@ -219,6 +227,7 @@ impl ClusterState {
         self.check_recover(recover)?;
         self.timeline = recover.timeline;
         self.pause_rollout(at);
+        self.cancel_restore();
         for node in &recover.lost {
             self.remove_member(at, node, None);
         }

@@ -45,6 +45,7 @@ with_call_actions! {
     RevokeToken "revoke-token" "a join token was revoked";
     RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
     Recover "recover" "the cluster was continued without its majority";
+    EtcdRestore "etcd-restore" "a restore of etcd began, replaced the data, failed or was aborted";
     ApplyConfig "apply-config" "a new version of the configuration was made";
     ConfirmConfig "confirm-config" "a version on trial was confirmed";
     RevertConfig "revert-config" "a version on trial was not confirmed in time";

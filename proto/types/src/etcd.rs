@@ -2,7 +2,7 @@
 //! neither the plan nor the process.
 
 use std::fmt;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -139,6 +139,12 @@ fn peer_url(node: &NodeId, generation: EtcdGeneration) -> String {
     host[8..14].copy_from_slice(&node.as_bytes()[..6]);
     host[14..].copy_from_slice(&generation.0.to_be_bytes()[2..]);
     url(SocketAddr::new(Ipv6Addr::from(host).into(), ETCD_PEER_PORT))
+}
+
+/// Returns true for the peer URL of any generation of this node's member.
+pub fn is_peer_url_of(url: &str, node: &NodeId) -> bool {
+    let host = url.strip_prefix(SCHEME).and_then(|host| host.parse::<SocketAddrV6>().ok());
+    host.is_some_and(|host| url == peer_url(node, EtcdGeneration(host.ip().segments()[7].into())))
 }
 
 #[cfg(test)]

@@ -49,7 +49,11 @@ impl ClusterState {
         at: ApplyContext,
         change: &EtcdChange,
     ) -> Result<CommandOutcome, CommandRefusal> {
-        self.etcd.change(at, change)
+        let outcome = self.etcd.change(at, change)?;
+        if outcome == CommandOutcome::Done {
+            self.advance_restore();
+        }
+        Ok(outcome)
     }
 }
 

@@ -82,13 +82,16 @@ pub struct EtcdNodePlan {
     /// The recovery in which etcd continues from this member alone, until another one is added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Timeline>,
+    /// The restore whose backup this member begins with, as the only member of a new etcd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<u64>,
 }
 
 impl EtcdNodePlan {
     fn new(at: ApplyContext, phase: EtcdMemberPhase, member: &Member) -> Self {
         let generation = EtcdGeneration::FIRST;
         let peer = EtcdPeer::new(member.name.clone(), &member.id, generation);
-        Self { phase, generation, since_index: at.index, peer, recovery: None }
+        Self { phase, generation, since_index: at.index, peer, recovery: None, restore: None }
     }
 
     /// Gives up the node's member and its data: it waits with the next generation. `None` if there is none.
@@ -96,7 +99,7 @@ impl EtcdNodePlan {
         let generation = self.generation.next()?;
         let (phase, peer) =
             (EtcdMemberPhase::Waiting, EtcdPeer::new(self.peer.name.clone(), node, generation));
-        *self = Self { phase, generation, since_index: at.index, peer, recovery: None };
+        *self = Self { phase, generation, since_index: at.index, peer, recovery: None, restore: None };
         Some(())
     }
 }
@@ -176,7 +179,9 @@ impl EtcdPlan {
             | EtcdMemberPhase::Voter { .. } => {
                 let founding =
                     generation == EtcdGeneration::FIRST && self.founders.contains_key(node);
-                let (initial_state, initial_cluster) = if founding {
+                let (initial_state, initial_cluster) = if node_plan.restore.is_some() {
+(InitialClusterState::New, vec![node_plan.peer.clone()])
+} else if founding {
                     (InitialClusterState::New, self.founders())
                 } else {
                     (InitialClusterState::Existing, self.peers())
@@ -265,6 +270,24 @@ impl EtcdPlan {
                 node_plan.start_over(at, node);
             }
         }
+    }
+
+    /// Gives up every member. `source` founds a new etcd, and the other nodes wait to be added to it.
+    pub(super) fn restore(&mut self, at: ApplyContext, source: &NodeId, id: u64) {
+        self.leftover_members.clear();
+        for (node, node_plan) in &mut self.nodes {
+            // Also a waiting one: a late change from the old etcd is stale then.
+            node_plan.start_over(at, node);
+            if node == source {
+                (node_plan.phase, node_plan.restore) = (EtcdMemberPhase::Founding, Some(id));
+            }
+        }
+    }
+
+    /// Returns true for the peer URL of a founder, or of a member that the plan has now.
+    pub(super) fn has_peer_url(&self, url: &str) -> bool {
+        let present = self.nodes.values().map(|node_plan| &node_plan.peer);
+        present.chain(self.founders.values()).any(|peer| peer.url == url)
     }
 
     /// The voters by the plan. Lost members and those of removed nodes do not answer.

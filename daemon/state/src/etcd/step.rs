@@ -51,6 +51,9 @@ pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Etc
         return None;
     }
     let planner = Planner { plan: state.etcd(), observed };
+    if planner.observes_replaced_etcd() {
+        return None;
+    }
     planner
         .record_change()
         .or_else(|| planner.update())
@@ -65,6 +68,15 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Returns true if the list is that of the etcd before a restore, which answers until its nodes stop it.
+    fn observes_replaced_etcd(&self) -> bool {
+        self.plan.nodes().any(|(_, node_plan)| {
+            node_plan.restore.is_some()
+                && node_plan.phase == EtcdMemberPhase::Founding
+                && !self.observed.members.iter().any(|m| m.peer_urls.contains(&node_plan.peer.url))
+        })
+    }
+
     /// Records a change that etcd has made and the plan does not have yet.
     fn record_change(&self) -> Option<EtcdMembershipStep> {
         let nodes =

@@ -1,0 +1,85 @@
+//! A verified backup. A snapshot is etcd's database and then its SHA-256. The database is a whole number of
+//! sectors, by which etcd tells the two apart.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Seek as _, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use ring::digest::{Context, SHA256};
+
+use crate::bolt::BoltFile;
+use crate::database::{self, BackupContents, OF_CLUSTER};
+use crate::error::BackupError;
+use crate::unpack;
+
+const SECTOR: u64 = 512;
+const DIGEST_LENGTH: usize = 32;
+
+/// A backup whose database was read completely, without a fault.
+#[derive(Debug)]
+pub struct EtcdBackup {
+    file: File,
+    /// Bytes of the database.
+    pub size: u64,
+    /// SHA-256 of the database, in whatever form it came.
+    pub digest: [u8; DIGEST_LENGTH],
+    /// False for etcd's own `db` file, in which a changed value goes unnoticed.
+    pub has_checksum: bool,
+    pub contents: BackupContents,
+}
+
+impl EtcdBackup {
+    /// Opens a snapshot, a database, a data directory or a pipe. A packed one takes space in the directory
+    /// `scratch` until it is dropped.
+    pub fn open(path: &Path, scratch: &Path) -> Result<Self, BackupError> {
+        let file = unpack::open(path, scratch)?;
+        let bolt = BoltFile::open(&file)?;
+        let length = file.metadata()?.len();
+        let size = length - length % SECTOR;
+        let has_checksum = length - size == DIGEST_LENGTH as u64;
+        if !has_checksum && size != length {
+            return Err(BackupError::Length(length));
+        }
+        let digest = sha256((&file).take(size))?;
+        if has_checksum {
+            let mut stated = [0; DIGEST_LENGTH];
+            file.read_exact_at(&mut stated, size)?;
+            if stated != digest {
+                return Err(BackupError::Checksum);
+            }
+        }
+        let contents = database::inspect(&bolt)?;
+        Ok(Self { file, size, digest, has_checksum, contents })
+    }
+
+    /// Returns a reader of the database from its start.
+    pub fn database(&mut self) -> io::Result<impl Read> {
+        self.file.rewind()?;
+        Ok((&self.file).take(self.size))
+    }
+
+    /// Writes a snapshot for etcd's restore tool, with mode 0600. With a `revision`, it continues from there
+    /// (see [`raise_revision`](crate::raise_revision)), and has no members and no alarms.
+    pub fn write_snapshot(&mut self, to: &Path, revision: Option<i64>) -> Result<(), BackupError> {
+        let mut options = OpenOptions::new();
+        let mut copy = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(to)?;
+        io::copy(&mut self.database()?, &mut copy)?;
+        if let Some(revision) = revision {
+            database::raise(&copy, revision, &OF_CLUSTER)?;
+        }
+        copy.rewind()?;
+        let digest = sha256(&copy)?;
+        Ok(copy.write_all(&digest)?)
+    }
+}
+
+fn sha256(mut reader: impl Read) -> io::Result<[u8; DIGEST_LENGTH]> {
+    let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; 64 << 10]);
+    loop {
+        match reader.read(&mut buffer)? {
+            0 => return Ok(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")),
+            read => context.update(&buffer[..read]),
+        }
+    }
+}
