@@ -144,6 +144,8 @@ struct Plan {
     raft_source: Option<String>,
     etcd_source: Option<String>,
     pauses_rollout: bool,
+    raises_revision: bool,
+    needs_restore: bool,
 }
 
 impl From<wire::NodeInventory> for Node {
@@ -171,7 +173,28 @@ impl From<wire::RecoveryPlan> for Plan {
             raft_source: non_empty(plan.raft_source),
             etcd_source: non_empty(plan.etcd_source),
             pauses_rollout: plan.pauses_rollout,
+            raises_revision: plan.raises_revision,
+            needs_restore: plan.needs_restore,
         }
+    }
+}
+
+impl Plan {
+    /// Describes what the recovery means for etcd's clients.
+    fn revision_step(&self) -> Option<&'static str> {
+        if self.needs_restore {
+            return Some(
+                "No survivor has etcd's data. Afterwards run `musterctl etcd restore FILE`.",
+            );
+        }
+        self.etcd_source.as_ref().map(|_| {
+            if self.raises_revision {
+                "Raise and compact etcd's revision, and restart the API servers: every watch begins again."
+            } else {
+                "etcd's revision may go back, because the musterd of its source is too old to raise it. \
+                 Afterwards restart the API servers, kubelets, controllers and every other client that watches."
+            }
+        })
     }
 }
 
@@ -220,7 +243,8 @@ impl Inventory {
             format!("Discard the etcd of {}. Its log cannot be read, and may be newer.", node.name)
         });
         let rollout = plan.pauses_rollout.then(|| "Pause the running rollout.".to_owned());
-        removal.into_iter().chain(raft).chain(etcd).chain(unreadable).chain(rollout).collect()
+        let etcd = etcd.chain(unreadable).chain(plan.revision_step().map(str::to_owned));
+        removal.into_iter().chain(raft).chain(etcd).chain(rollout).collect()
     }
 }
 
@@ -271,6 +295,11 @@ impl Render for Recovered {
             format!("Recovered with {} (timeline {timeline}). Next:", survivors.join(", ")),
             "- `musterctl health --wait`".to_owned(),
         ];
+        if let Some(step) =
+            self.recovered.revision_step().filter(|_| !self.recovered.raises_revision)
+        {
+            lines.insert(1, format!("- {step}"));
+        }
         if !lost.is_empty() {
             let lost = lost.join(", ");
             lines.push(format!(

@@ -4,6 +4,7 @@ pub(crate) mod alarms;
 pub mod clients;
 pub(crate) mod comparison;
 mod learner;
+pub(crate) mod live_restore;
 pub mod membership;
 pub mod peers;
 pub mod restore;

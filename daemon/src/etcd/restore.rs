@@ -9,11 +9,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_backup::{EtcdBackup, REVISION_STEP, check_secrets};
+use muster_config::NodeConfig;
 use muster_formation::birth::{BirthCommitment, BirthRecord};
 use muster_init::units::etcd::EtcdSpec;
-use muster_init::units::etcd::client::snapshot::{self, SnapshotDigest};
+use muster_init::units::etcd::client::snapshot::SnapshotDigest;
 use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::restore::{RestoreError, RestoreOutcome, restore};
+use muster_init::units::etcd::restore::{RestoreError, restore};
+use muster_pki::encryption_key::EncryptionKey;
+use muster_state::rotation::FIRST_ENCRYPTION_KEY;
 use muster_types::etcd::{EtcdGeneration, InitialClusterState};
 use tracing::{info, warn};
 
@@ -22,11 +26,18 @@ use crate::startup::prepare::identity;
 use crate::startup::state_dir::StateDir;
 use muster_types::error::chain;
 
+/// Second line of the marker file, if the founders raise the revision.
+const RAISED: &str = "raised";
+
 /// The etcd snapshot that a new cluster is restored from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdRestoreSource {
     /// Must be equal on all founders: it is one of the birth fields that they compare.
     pub digest: SnapshotDigest,
+    /// False if an older `musterd` has promised the birth. A birth field too: members must not differ in it.
+    pub raises_revision: bool,
+    /// Samples of the file's encrypted values.
+    encrypted_samples: Vec<Vec<u8>>,
     /// `None` if only an earlier start was given the file.
     file: Option<PathBuf>,
     /// Path of the marker file.
@@ -89,16 +100,24 @@ pub fn check(
 ) -> Result<Option<EtcdRestoreSource>, FatalError> {
     let marker = StateDir::restore_in(dir);
     let written = read(dir, &marker)?;
+    let is_raised = written.is_some_and(|(_, is_raised)| is_raised);
+    let written = written.map(|(digest, _)| digest);
     let birth_progress = if is_member { BirthProgress::Member } else { birth_progress(dir)? };
     let file = given.filter(|_| birth_progress != BirthProgress::Member || written.is_some());
-    let verified = file.map(snapshot::verify).transpose();
-    let verified = verified
-        .map_err(|error| FatalError::Machine(format!("--restore-etcd: {}", chain(&error))))?;
+    let verified = file.map(|file| open(file, dir)).transpose().map_err(FatalError::Machine)?;
     let shown = file.map(|file| file.display().to_string()).unwrap_or_default();
-    match desired_restore(birth_progress, written, verified.map(|verified| verified.digest)) {
+    match desired_restore(
+        birth_progress,
+        written,
+        verified.as_ref().map(|it| SnapshotDigest(it.digest)),
+    ) {
         DesiredRestore::None => Ok(None),
         DesiredRestore::Restore(digest) => {
-            Ok(Some(EtcdRestoreSource { digest, file: file.map(Path::to_owned), marker }))
+            let raises_revision = birth_progress == BirthProgress::Free || is_raised;
+            let encrypted_samples =
+                verified.map(|it| it.contents.encrypted_samples).unwrap_or_default();
+            let file = file.map(Path::to_owned);
+            Ok(Some(EtcdRestoreSource { digest, raises_revision, encrypted_samples, file, marker }))
         }
         DesiredRestore::Mismatch(written, given) => Err(FatalError::Machine(format!(
             "--restore-etcd: this node agreed to a birth with the snapshot of SHA-256 {written}, \
@@ -110,6 +129,22 @@ pub fn check(
                 .to_owned(),
         )),
     }
+}
+
+/// Verifies a backup. A packed one is unpacked on the disk of `dir`, which need not exist.
+fn open(file: &Path, dir: &Path) -> Result<EtcdBackup, String> {
+    let scratch = dir.ancestors().find(|above| above.is_dir()).unwrap_or(dir);
+    EtcdBackup::open(file, scratch).map_err(|error| {
+        format!("--restore-etcd: cannot use snapshot {}: {}", file.display(), chain(&error))
+    })
+}
+
+/// Logs that the option has no effect on this node. No error: it may stay in the service file of every node.
+pub(crate) fn warn_unused() {
+    warn!(
+        "--restore-etcd is ignored, because only the founders of a new cluster read it; \
+         `musterctl etcd restore FILE` restores a running cluster"
+    );
 }
 
 /// Persists the requested restore of a node that has promised nothing, before it can promise.
@@ -125,7 +160,7 @@ pub fn persist(
     match restore {
         Some(EtcdRestoreSource { digest, .. }) => muster_files::replace_if_changed(
             &marker,
-            format!("{digest}\n").as_bytes(),
+            format!("{digest}\n{RAISED}\n").as_bytes(),
             muster_files::PRIVATE_MODE,
         )
         .map_err(|error| FatalError::state(state.path(), chain(&error), &error)),
@@ -147,11 +182,12 @@ fn birth_progress(dir: &Path) -> Result<BirthProgress, FatalError> {
     })
 }
 
-fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, FatalError> {
+/// Returns the digest in the marker file, and whether the revision is raised.
+fn read(dir: &Path, marker: &Path) -> Result<Option<(SnapshotDigest, bool)>, FatalError> {
     let problem = |problem: String| FatalError::StateDir { path: dir.to_owned(), problem };
     match fs::read_to_string(marker) {
         // A later version may add lines.
-        Ok(text) => text.lines().next().unwrap_or_default().trim().parse().map(Some).map_err(|()| {
+        Ok(text) => parse_marker(&text).map(Some).map_err(|()| {
             problem(format!(
                 "its file `{}` contains no SHA-256 of a snapshot; it is written atomically, so a \
                  power cut cannot explain this; restore the file",
@@ -159,10 +195,17 @@ fn read(dir: &Path, marker: &Path) -> Result<Option<SnapshotDigest>, FatalError>
             ))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => {
-            Err(FatalError::state(dir, format!("cannot read {}: {error}", marker.display()), &error))
-        }
+        Err(error) => Err(FatalError::state(
+            dir,
+            format!("cannot read {}: {error}", marker.display()),
+            &error,
+        )),
     }
+}
+
+fn parse_marker(text: &str) -> Result<(SnapshotDigest, bool), ()> {
+    let mut lines = text.lines().map(str::trim);
+    Ok((lines.next().unwrap_or_default().parse()?, lines.next() == Some(RAISED)))
 }
 
 fn remove_marker(marker: &Path) -> io::Result<()> {
@@ -174,28 +217,63 @@ fn remove_marker(marker: &Path) -> io::Result<()> {
 }
 
 impl EtcdRestoreSource {
+    /// Refuses a backup whose Secrets the Kubernetes of this configuration could not read.
+    pub(crate) fn check_secrets(&self, config: &NodeConfig) -> Result<(), FatalError> {
+        let given = config.kubernetes.as_ref().and_then(|it| it.encryption_key.as_ref());
+        let Some(key) = given.and_then(|text| text.expose().parse::<EncryptionKey>().ok()) else {
+            return Ok(());
+        };
+        let names = [FIRST_ENCRYPTION_KEY.to_owned(), key.fingerprint()];
+        let keys = names.map(|name| (name, key.expose_bytes()));
+        check_secrets(&self.encrypted_samples, &keys).map_err(|error| {
+            FatalError::Machine(format!(
+                "--restore-etcd: {error}; set cluster.secretboxEncryptionSecret to the key that the old \
+                 cluster had at the time of the snapshot"
+            ))
+        })
+    }
+
+    async fn restore_file(&self, etcd_dir: &EtcdDir, spec: &EtcdSpec) -> Result<(), String> {
+        let Self { digest, raises_revision, .. } = *self;
+        let missing = format!(
+            "the founders agreed on the snapshot of SHA-256 {digest}, but this node has not \
+             restored it; stop musterd and start it with `--restore-etcd FILE`, giving \
+             the same file as on the other founders"
+        );
+        let Some(file) = self.file.clone() else { return Err(missing) };
+        let (root, input) = (etcd_dir.root().to_owned(), etcd_dir.root().join("restore.snapshot"));
+        let prepared = tokio::task::spawn_blocking(move || {
+            muster_files::create_private_directory(&root).map_err(|error| chain(&error))?;
+            let mut backup = open(&file, &root)?;
+            if backup.digest != digest.0 {
+                return Err(missing);
+            }
+            let revision = raises_revision.then_some(backup.contents.revision + REVISION_STEP);
+            backup.write_snapshot(&input, revision).map_err(|error| chain(&error))?;
+            Ok(input)
+        });
+        let input = prepared.await.map_err(|error| chain(&error))??;
+        let restored = restore(etcd_dir, spec, Some(&input), None).await;
+        tokio::fs::remove_file(&input).await.ok();
+        restored.map_err(|error| chain(&error))?;
+        info!(%digest, "etcd restored from the given snapshot");
+        Ok(())
+    }
+
     /// Restores a founder's first generation, unless that was done before. etcd must not start
     /// earlier. Does nothing for any other member, which gets its data from its peers.
     pub async fn run(&self, etcd_dir: &EtcdDir, spec: &EtcdSpec) -> Result<(), String> {
         let is_founder = spec.initial.state == InitialClusterState::New;
         if spec.generation == EtcdGeneration::FIRST && is_founder {
-            match restore(etcd_dir, spec, self.file.as_deref(), Some(self.digest)).await {
-                Ok(RestoreOutcome::Done(verified)) => {
-                    info!(?verified, "etcd restored from the given snapshot");
-                }
+            match restore(etcd_dir, spec, None, None).await {
                 // A crash came between the restore and the removal of the marker; or this member
                 // has run before, and the snapshot was only for its first start.
-                Ok(RestoreOutcome::AlreadyDone(_)) | Err(RestoreError::DataExists { .. }) => {}
-                Err(RestoreError::NoFile) => {
-                    return Err(format!(
-                        "the founders agreed on the snapshot of SHA-256 {}, but this node has not \
-                         restored it; stop musterd and start it with `--restore-etcd FILE`, giving \
-                         the same file as on the other founders",
-                        self.digest
-                    ));
-                }
+                Ok(_) | Err(RestoreError::DataExists { .. }) => {}
+                Err(RestoreError::NoFile) => self.restore_file(etcd_dir, spec).await?,
                 Err(error) => return Err(chain(&error)),
             }
+        } else {
+            warn_unused();
         }
         let marker = self.marker.clone();
         let removed = tokio::task::spawn_blocking(move || remove_marker(&marker)).await;
@@ -268,7 +346,7 @@ mod tests {
             muster_compat::check("daemon/restore-etcd.txt", format!("{digest}\n").as_bytes());
         for text in [sample.clone(), [&sample[..], b"more\n"].concat()] {
             fs::write(&marker, text).unwrap();
-            assert_eq!(read(dir.path(), &marker).unwrap(), Some(digest));
+            assert_eq!(read(dir.path(), &marker).unwrap(), Some((digest, false)));
         }
     }
 
@@ -291,6 +369,8 @@ mod tests {
         let marker = StateDir::restore_in(state.path());
         let restore = EtcdRestoreSource {
             digest: SnapshotDigest([1; 32]),
+            raises_revision: true,
+            encrypted_samples: Vec::new(),
             file: None,
             marker: marker.clone(),
         };

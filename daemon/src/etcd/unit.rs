@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use muster_init::units::ProgramVersion;
+use muster_init::units::etcd::client::snapshot::SnapshotDigest;
 use muster_init::units::etcd::dir::EtcdDir;
+use muster_init::units::etcd::restore::install_staged;
 use muster_init::units::etcd::{
     CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
     InitialCluster, InstalledEtcdProgram, TrustedAuthorities,
@@ -20,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::etcd::clients as etcd_clients;
+use crate::etcd::live_restore::files::RestoreFiles;
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::health::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
 use crate::machine::unit_orders::{UnitOrder, UnitOrderWatcher};
@@ -212,11 +215,30 @@ impl EtcdUnitController {
         let is_current =
             |(last, at): &(EtcdSpec, Instant)| *last == spec && now - *at < RESYNC_INTERVAL;
         *last_spec = last.filter(is_current);
+        self.handle.set_other_voters(other_voters(state, member));
         if last_spec.is_none() {
+            self.install_restored(state, &spec).await?;
             self.handle.set(spec.clone()).await.map_err(|error| chain(&error))?;
             *last_spec = Some((spec, now));
         }
         Ok(())
+    }
+
+    /// Gives the source of a restore its prepared data. The former member stops first, also if that fails.
+    async fn install_restored(&self, state: &ClusterState, spec: &EtcdSpec) -> Result<(), String> {
+        let id = state.etcd().node(&self.group.me()).and_then(|node_plan| node_plan.restore);
+        let (Some(id), Some((restore, _))) = (id, state.etcd_restore()) else { return Ok(()) };
+        if self.handle.status().borrow().generation == Some(spec.generation) {
+            return Ok(());
+        }
+        self.handle.stop().await.map_err(|error| chain(&error))?;
+        let (dir, spec) = (self.etcd_dir.clone(), spec.clone());
+        let (staged, digest) =
+            (RestoreFiles::new(&dir).data(id), SnapshotDigest(restore.request.digest));
+        let install =
+            tokio::task::spawn_blocking(move || install_staged(&dir, &spec, &staged, digest));
+        let installed = install.await.map_err(|error| chain(&error))?;
+        installed.map_err(|error| format!("{}; run `musterctl etcd restore` again", chain(&error)))
     }
 
     fn publish_report(&self, state: &ClusterState, status: &EtcdStatus) {
@@ -252,6 +274,13 @@ fn blocked(assignment: &EtcdAssignment, problem: Option<String>) -> Option<Strin
         EtcdAssignment::Wait { reason, .. } => Some(reason.clone()),
         EtcdAssignment::Run { .. } => None,
     }
+}
+
+/// Returns the peer addresses of the voters on other nodes.
+fn other_voters(state: &ClusterState, own: &Member) -> Vec<SocketAddr> {
+    let is_other = |node| node != own.id && state.etcd().learner() != Some(&node);
+    let others = etcd_clients::members(state).filter(|(node, _)| is_other(*node));
+    others.map(|(_, client)| SocketAddr::new(client.ip(), ETCD_PEER_PORT)).collect()
 }
 
 /// Returns the oldest version among etcd's members, without learners. `None` until all have run.

@@ -1,10 +1,15 @@
-//! The restart of an API server for its loopback certificate. The process creates that at its start, and never renews
+//! Restarts of an API server: after a restore or a recovery of etcd, and for its loopback certificate.
+//!
+//! The process creates that certificate at its start, and never renews
 //! it. Older versions make it valid for a year, and then admit no pod
 //! (<https://github.com/kubernetes/kubernetes/issues/86552>).
 
 use std::time::{Duration, SystemTime};
 
+use muster_init::units::etcd;
 use muster_kubernetes::units::SupervisedUnit;
+use muster_state::ClusterState;
+use muster_state::etcd::EtcdMemberPhase;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -12,6 +17,9 @@ use crate::health::status::StatusReader;
 use crate::process::clock;
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
+
+/// Interval at which a replaced etcd is looked at until it serves.
+const ETCD_INTERVAL: Duration = Duration::from_millis(500);
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -26,6 +34,38 @@ const STAGGER: Duration = Duration::from_mins(2);
 
 /// Runs until it is dropped, or the supervisor has ended.
 pub(super) async fn run(server: &SupervisedUnit, status: &StatusReader) {
+    tokio::select! {
+        () = follow_etcd(server, status) => {}
+        () = renew_certificate(server, status) => {}
+    }
+}
+
+/// Restarts the server once this node's etcd serves another history. Its caches have the former one.
+async fn follow_etcd(server: &SupervisedUnit, status: &StatusReader) {
+    let Some(group) = status.group() else { return std::future::pending().await };
+    let history = |state: &ClusterState| (state.timeline(), state.restored_revision());
+    let serves = || {
+        let phase = group.state().etcd().node(&group.me()).map(|plan| plan.phase);
+        matches!(phase, Some(EtcdMemberPhase::Voter { .. }))
+            && status.get(|node| {
+                node.units.get(&etcd::NAME).is_some_and(|unit| unit.status.health.is_healthy())
+            })
+    };
+    let (mut states, mut known) = (group.watch_state(), history(&group.state()));
+    while states.wait_for(|state| history(state) != known).await.is_ok() {
+        sleep(ETCD_INTERVAL).await;
+        if serves() {
+            known = history(&group.state());
+            info!("restarting the API server after a restore or a recovery");
+            if server.supervisor.restart().await.is_err() {
+                return;
+            }
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+async fn renew_certificate(server: &SupervisedUnit, status: &StatusReader) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some((started, group)) = server.running_since().zip(status.group()) else { continue };

@@ -33,7 +33,11 @@ pub struct EtcdRestore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum RestoreProgress {
     Preparing,
-    Switched { restored: RestoredEtcd, has_served: bool, is_done: bool },
+    Switched {
+        restored: RestoredEtcd,
+        has_served: bool,
+        is_done: bool,
+    },
     Failed(String),
     /// Ended by a recovery.
     Cancelled,
@@ -74,7 +78,11 @@ impl ClusterState {
             RestoreProgress::Failed(reason) => EtcdRestorePhase::Failed(reason),
             RestoreProgress::Switched { is_done: true, .. } => EtcdRestorePhase::Done,
             RestoreProgress::Switched { has_served: true, .. } => {
-                if self.all_vote() { EtcdRestorePhase::Done } else { EtcdRestorePhase::Joining }
+                if self.all_vote() {
+                    EtcdRestorePhase::Done
+                } else {
+                    EtcdRestorePhase::Joining
+                }
             }
             RestoreProgress::Switched { .. } if source == Some(EtcdMemberPhase::Founding) => {
                 EtcdRestorePhase::Starting
@@ -97,8 +105,7 @@ impl ClusterState {
     pub fn check_no_restore(&self) -> Result<(), CommandRefusal> {
         let Some(restore) = self.restore_in_progress() else { return Ok(()) };
         let source = self.name_or_id(&restore.request.source);
-        let message =
-            format!("{source} is restoring etcd; see `musterctl etcd restore --status`");
+        let message = format!("{source} is restoring etcd; see `musterctl etcd restore --status`");
         Err(CommandRefusal::new(RefusalKind::Conflict, message))
     }
 
@@ -196,7 +203,8 @@ impl ClusterState {
     pub(super) fn advance_restore(&mut self) {
         let all_vote = self.all_vote();
         if let Some(EtcdRestore {
-            progress: RestoreProgress::Switched { has_served, is_done, .. }, ..
+            progress: RestoreProgress::Switched { has_served, is_done, .. },
+            ..
         }) = &mut self.etcd_restore
         {
             (*has_served, *is_done) = (true, *is_done || all_vote);
@@ -224,7 +232,10 @@ impl ClusterState {
             }
             EtcdRestoreStep::Switch { id, restored, .. } => {
                 let revision = restored.revision;
-                (AuditActor::Cluster, format!("restore {id}: etcd continues at revision {revision}"))
+                (
+                    AuditActor::Cluster,
+                    format!("restore {id}: etcd continues at revision {revision}"),
+                )
             }
             EtcdRestoreStep::Fail { id, reason, by } => {
                 (*by, format!("restore {id} has ended: {reason}"))

@@ -18,7 +18,7 @@ use super::{ClusterAuthorities, ClusterState, CommandRefusal, RefusalKind};
 const MAX_CROSS_CERTIFICATES: usize = 2;
 
 /// Name under which API servers store Secrets until the first rotation.
-const FIRST_ENCRYPTION_KEY: &str = "key1";
+pub const FIRST_ENCRYPTION_KEY: &str = "key1";
 
 /// A key that can be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

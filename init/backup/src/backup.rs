@@ -63,7 +63,8 @@ impl EtcdBackup {
     /// (see [`raise_revision`](crate::raise_revision)), and has no members and no alarms.
     pub fn write_snapshot(&mut self, to: &Path, revision: Option<i64>) -> Result<(), BackupError> {
         let mut options = OpenOptions::new();
-        let mut copy = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(to)?;
+        let mut copy =
+            options.read(true).write(true).create(true).truncate(true).mode(0o600).open(to)?;
         io::copy(&mut self.database()?, &mut copy)?;
         if let Some(revision) = revision {
             database::raise(&copy, revision, &OF_CLUSTER)?;

@@ -189,6 +189,31 @@ fn spawn(command: CommandSpec, log: &ProcessLog) -> io::Result<Started> {
     Ok(Started { process, child, log: last_lines })
 }
 
+/// A process that a start check runs before the supervised one, with the same log. Dropping it kills it.
+pub(crate) struct TemporaryProcess(Started);
+
+impl TemporaryProcess {
+    /// Time between SIGTERM and SIGKILL.
+    const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+    pub(crate) fn start(command: CommandSpec, log: &ProcessLog) -> io::Result<Self> {
+        spawn(command, log).map(Self)
+    }
+
+    pub(crate) fn is_running(&mut self) -> bool {
+        matches!(self.0.process.try_wait(), Ok(None))
+    }
+
+    /// Ends the process, and returns its last lines. Blocks.
+    pub(crate) fn stop(self) -> io::Result<Vec<String>> {
+        let Started { mut process, child, log } = self.0;
+        child.signal(Signal::TERM);
+        let last_lines = log.recv_timeout(Self::STOP_TIMEOUT).unwrap_or_default();
+        drop(child);
+        process.wait().map(|_| last_lines)
+    }
+}
+
 /// Reports the start, waits for the process to exit and reports the exit.
 fn wait_for_exit(started: Started, events: &mpsc::Sender<ChildEvent>) {
     let Started { mut process, child, log } = started;

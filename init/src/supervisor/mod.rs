@@ -8,6 +8,7 @@ mod run;
 mod seccomp;
 pub mod step;
 
+pub(crate) use child::TemporaryProcess;
 pub use child::{CommandSpec, StartCheck, StartRefusal};
 pub use privileges::Privileges;
 pub use run::{

@@ -6,6 +6,8 @@ mod defrag;
 mod error;
 mod forfeit;
 mod members;
+mod restore;
+mod restore_view;
 mod saved;
 mod snapshot;
 mod status;
@@ -26,6 +28,7 @@ pub(crate) enum EtcdCommand {
     #[command(after_help = "Examples:\n  musterctl etcd status")]
     Status(status::Status),
     Snapshot(snapshot::Snapshot),
+    Restore(restore::Restore),
     #[command(after_help = "Examples:\n  musterctl etcd snapshots")]
     Snapshots(saved::Snapshots),
     #[command(after_help = "Examples:\n  musterctl etcd alarms --disarm")]
@@ -42,9 +45,11 @@ impl EtcdCommand {
     /// Returns true if `--node` applies to this command.
     pub(crate) fn takes_node(&self) -> bool {
         match self {
-            Self::Status(_) | Self::Snapshot(_) | Self::Defrag(_) | Self::ForfeitLeadership(_) => {
-                true
-            }
+            Self::Status(_)
+            | Self::Snapshot(_)
+            | Self::Restore(_)
+            | Self::Defrag(_)
+            | Self::ForfeitLeadership(_) => true,
             Self::Members(_) | Self::Snapshots(_) | Self::Alarms(_) | Self::ClientConfig(_) => {
                 false
             }
@@ -61,6 +66,7 @@ impl EtcdCommand {
             Self::Members(members) => members.run(api, out).await,
             Self::Status(status) => status.run(api, out).await,
             Self::Snapshot(snapshot) => snapshot.run(api, out).await,
+            Self::Restore(restore) => Box::pin(restore.run(api, timeout, out)).await,
             Self::Snapshots(snapshots) => snapshots.run(api, out).await,
             Self::Alarms(alarms) => alarms.run(api, out).await,
             Self::Defrag(defrag) => defrag.run(api, timeout, out).await,

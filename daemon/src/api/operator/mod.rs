@@ -10,6 +10,7 @@ mod cordon;
 mod debug;
 mod etcd;
 mod etcd_majority;
+mod etcd_restore;
 mod fan_out;
 mod files;
 mod forward;

@@ -40,7 +40,10 @@ impl OperatorContext {
         _: wire::PlanRecoveryRequest,
     ) -> Result<wire::PlanRecoveryReply, Status> {
         let Inventory { state, nodes, plan, .. } = self.inventory(caller).await?;
-        Ok(wire::PlanRecoveryReply { nodes, plan: plan.map(|plan| plan_message(&state, &plan)) })
+        Ok(wire::PlanRecoveryReply {
+            plan: plan.map(|plan| plan_message(&state, &nodes, &plan)),
+            nodes,
+        })
     }
 
     pub(super) async fn recover(
@@ -48,13 +51,13 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RecoverRequest,
     ) -> Result<wire::RecoverReply, Status> {
-        let Inventory { state, survivors, plan, .. } = self.inventory(caller).await?;
+        let Inventory { state, nodes, survivors, plan } = self.inventory(caller).await?;
         let Some(plan) = plan else {
             return Err(Status::failed_precondition(
                 "Raft and etcd each have a majority, so nothing was changed; see `musterctl health`",
             ));
         };
-        let message = plan_message(&state, &plan);
+        let message = plan_message(&state, &nodes, &plan);
         if message.code != request.code {
             return Err(Status::failed_precondition(
                 "this is not the code of the current plan, so nothing was changed; run `musterctl recover` \
@@ -77,10 +80,7 @@ impl OperatorContext {
 
     async fn inventory(&self, caller: &CallContext) -> Result<Inventory, Status> {
         let state = self.group.state_with_whole_log().await?;
-        let mut members: Vec<_> = state.members().filter(|m| m.is_control_plane()).collect();
-        members.sort_by_key(|member| &member.name);
-        let answers = join_all(members.iter().map(|member| self.ask(caller, member))).await;
-        let nodes = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let (members, nodes) = self.ask_control_plane(caller, &state).await?;
         let survivors = members.iter().zip(&nodes);
         let survivors = survivors.filter_map(|(member, node)| Some((member.id, survivor(node)?)));
         let survivors = survivors.collect();
@@ -88,6 +88,19 @@ impl OperatorContext {
         check_not_behind(&nodes, &state.membership_digest(&voters))?;
         let plan = decide_recovery(&state, &voters, &survivors, caller.actor);
         Ok(Inventory { plan: plan.map_err(refusal_status)?, state, nodes, survivors })
+    }
+
+    /// Returns the control-plane members by name, and the inventory of each.
+    pub(super) async fn ask_control_plane<'a>(
+        &self,
+        caller: &CallContext,
+        state: &'a ClusterState,
+    ) -> Result<(Vec<&'a Member>, Vec<wire::NodeInventory>), Status> {
+        let mut members: Vec<_> = state.members().filter(|m| m.is_control_plane()).collect();
+        members.sort_by_key(|member| &member.name);
+        let answers = join_all(members.iter().map(|member| self.ask(caller, member))).await;
+        let nodes = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok((members, nodes))
     }
 
     /// Asks a node for its inventory. A node that answers with an error is not lost, so there is no plan.
@@ -143,7 +156,11 @@ fn survivor(node: &wire::NodeInventory) -> Option<SurvivingNode> {
     })
 }
 
-fn plan_message(state: &ClusterState, plan: &RecoveryPlan) -> wire::RecoveryPlan {
+fn plan_message(
+    state: &ClusterState,
+    nodes: &[wire::NodeInventory],
+    plan: &RecoveryPlan,
+) -> wire::RecoveryPlan {
     let name = |node: &NodeId| state.name_or_id(node);
     let names = |nodes: &std::collections::BTreeSet<NodeId>| {
         let mut names: Vec<_> = nodes.iter().map(name).collect();
@@ -151,13 +168,19 @@ fn plan_message(state: &ClusterState, plan: &RecoveryPlan) -> wire::RecoveryPlan
         names
     };
     let command = &plan.command;
+    let etcd_source = command.etcd_source.as_ref().map(name).unwrap_or_default();
+    let learner = state.etcd().learner().map(name);
     wire::RecoveryPlan {
         code: plan.code(state),
         timeline: command.timeline.0,
         lost: names(&command.lost),
         survivors: names(&command.survivors),
         raft_source: plan.raft_source.as_ref().map(name).unwrap_or_default(),
-        etcd_source: command.etcd_source.as_ref().map(name).unwrap_or_default(),
+        raises_revision: nodes.iter().any(|node| node.name == etcd_source && node.raises_revision),
+        needs_restore: nodes
+            .iter()
+            .all(|node| node.etcd.is_none() || Some(&node.name) == learner.as_ref()),
+        etcd_source,
         pauses_rollout: state.rollout().is_some_and(|one| one.phase == RolloutPhase::Running),
     }
 }

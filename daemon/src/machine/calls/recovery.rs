@@ -1,4 +1,5 @@
-//! This node's part in a recovery: the inventory of its logs, and the takeover of the Raft group.
+//! This node's part in a recovery or a restore: the inventory of its logs, the takeover of the Raft group, and
+//! the upload of a backup.
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tonic::Status;
 
 use super::NodeCalls;
 use super::reply::blocking;
+use crate::etcd::live_restore::files::RestoreFiles;
 use crate::membership::convert;
 use crate::raft::codec::decode;
 use crate::raft::{RaftGroup, TakeoverError};
@@ -61,8 +63,24 @@ impl NodeCalls {
             etcd_problem: etcd.clone().err().unwrap_or_default(),
             etcd: etcd.ok().flatten(),
             etcd_serves,
+            raises_revision: true,
             ..Default::default()
         })
+    }
+
+    /// Stores a chunk of a backup.
+    pub(super) async fn upload_etcd_backup(
+        &self,
+        request: wire::UploadEtcdBackupRequest,
+    ) -> Result<wire::UploadEtcdBackupReply, Status> {
+        let wire::UploadEtcdBackupRequest { sha256, size, offset, body, .. } = request;
+        let digest =
+            sha256.try_into().map_err(|_| Status::invalid_argument("a SHA-256 has 32 bytes"))?;
+        let dir = EtcdDir::new(StateDir::etcd_in(&self.disruptions.paths.state_dir));
+        blocking(move || RestoreFiles::new(&dir).write_chunk(digest, size, offset, &body))
+            .await?
+            .map_err(|error| Status::failed_precondition(chain(&error)))?;
+        Ok(wire::UploadEtcdBackupReply {})
     }
 
     /// Takes over the group on this node.

@@ -19,6 +19,7 @@ use crate::api::hello::neighbours::NeighbourGreeter;
 use crate::api::operator::{self, OperatorContext};
 use crate::audit::file as audit_file;
 use crate::config::{source, trial};
+use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
@@ -197,6 +198,10 @@ impl EtcdParts {
         let check =
             peers::check_histories(group.clone(), handle.history_checks(), stop_etcd.clone());
         tasks.spawn("etcd-histories", check);
+        let restores = EtcdRestoreController::new(group.clone(), binary.clone(), etcd_dir.clone());
+        tasks.spawn("etcd-restore", restores.run(stop.clone()));
+        let start = start_after_restore(group.clone(), node_calls.orders.clone(), stop.clone());
+        tasks.spawn("etcd-restore-start", start);
         let unit = EtcdUnitController {
             group: group.clone(),
             binary,

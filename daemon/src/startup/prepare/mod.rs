@@ -79,8 +79,11 @@ impl PreparedNode {
         let mut fields = self.config.birth_fields();
         fields.insert("machine.token".to_owned(), self.token.id.to_string());
         fields.extend(imported_authorities::birth_fields(&self.config));
-        if let Some(EtcdRestoreSource { digest, .. }) = &self.restore_etcd {
+        if let Some(EtcdRestoreSource { digest, raises_revision, .. }) = &self.restore_etcd {
             fields.insert("--restore-etcd (SHA-256)".to_owned(), digest.to_string());
+            if *raises_revision {
+                fields.insert("--restore-etcd (revision)".to_owned(), "raised".to_owned());
+            }
         }
         fields
     }
@@ -98,6 +101,8 @@ pub struct CheckedStartup {
     state_dir: PathBuf,
     membership: Option<NodeMembership>,
     restore_etcd: Option<EtcdRestoreSource>,
+    /// `--restore-etcd` is given, and has no effect.
+    ignores_restore: bool,
     /// The host name or given name, if a member keeps another one.
     ignored_name: Option<String>,
     /// Reason why etcd cannot start yet.
@@ -167,8 +172,9 @@ pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
         etcd_problem = busy.or_else(|| version_problem(etcd.as_ref()?, &state_dir));
     }
     let digest = file.digest();
-    let given = args.restore_etcd.filter(|_| has_etcd);
-    let restore_etcd = restore::check(&state_dir, given.as_deref(), membership.is_some())?;
+    let given = args.restore_etcd.as_deref().filter(|_| has_etcd);
+    let restore_etcd = restore::check(&state_dir, given, membership.is_some())?;
+    restore_etcd.iter().try_for_each(|source| source.check_secrets(&config))?;
     Ok(CheckedStartup {
         config,
         digest,
@@ -178,6 +184,7 @@ pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
         etcd,
         state_dir,
         membership,
+        ignores_restore: args.restore_etcd.is_some() && restore_etcd.is_none(),
         restore_etcd,
         ignored_name,
         etcd_problem,
@@ -264,6 +271,9 @@ impl CheckedStartup {
             warn!(path = %self.state_dir.display(), "the state directory is in memory; after a reboot this machine is a new node");
         }
         self.log_swap();
+        if self.ignores_restore {
+            restore::warn_unused();
+        }
         if let Some(ignored) = &self.ignored_name {
             warn!(name = %self.config.name, ignored, "a member keeps its name");
         }

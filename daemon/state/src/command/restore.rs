@@ -11,9 +11,17 @@ use super::AuditActor;
 pub enum EtcdRestoreStep {
     Begin(BeginEtcdRestore),
     /// The source has the data directory of this generation on its disk. It replaces etcd.
-    Switch { id: u64, generation: EtcdGeneration, restored: RestoredEtcd },
+    Switch {
+        id: u64,
+        generation: EtcdGeneration,
+        restored: RestoredEtcd,
+    },
     /// Ends a restore before its switch: the source has failed, or an operator aborts it.
-    Fail { id: u64, reason: String, by: AuditActor },
+    Fail {
+        id: u64,
+        reason: String,
+        by: AuditActor,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -99,7 +99,8 @@ impl EtcdNodePlan {
         let generation = self.generation.next()?;
         let (phase, peer) =
             (EtcdMemberPhase::Waiting, EtcdPeer::new(self.peer.name.clone(), node, generation));
-        *self = Self { phase, generation, since_index: at.index, peer, recovery: None, restore: None };
+        *self =
+            Self { phase, generation, since_index: at.index, peer, recovery: None, restore: None };
         Some(())
     }
 }
@@ -180,8 +181,8 @@ impl EtcdPlan {
                 let founding =
                     generation == EtcdGeneration::FIRST && self.founders.contains_key(node);
                 let (initial_state, initial_cluster) = if node_plan.restore.is_some() {
-(InitialClusterState::New, vec![node_plan.peer.clone()])
-} else if founding {
+                    (InitialClusterState::New, vec![node_plan.peer.clone()])
+                } else if founding {
                     (InitialClusterState::New, self.founders())
                 } else {
                     (InitialClusterState::Existing, self.peers())

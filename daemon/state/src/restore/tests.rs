@@ -66,8 +66,11 @@ fn a_restore_switches_once_and_ends_when_all_nodes_vote() {
         assert_eq!(replica.refused(late).kind, RefusalKind::Stale);
     }
     let (generation, initial_state) = (NEXT, InitialClusterState::New);
-    let alone =
-        EtcdAssignment::Run { generation, initial_state, initial_cluster: vec![etcd_peer(1, NEXT)] };
+    let alone = EtcdAssignment::Run {
+        generation,
+        initial_state,
+        initial_cluster: vec![etcd_peer(1, NEXT)],
+    };
     assert_eq!(replica.state.etcd().assignment(&id(1)), alone);
     assert_eq!(phase(&replica), EtcdRestorePhase::Starting);
     let member_id = etcd_id(11);

@@ -85,6 +85,11 @@ impl EtcdDir {
         self.0.join(format!("g{generation}"))
     }
 
+    /// The database file of a generation.
+    pub fn database(&self, generation: EtcdGeneration) -> PathBuf {
+        self.data(generation).join("member/snap/db")
+    }
+
     pub fn log(&self) -> PathBuf {
         self.0.join("log")
     }

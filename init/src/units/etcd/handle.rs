@@ -1,5 +1,7 @@
 //! The handle to the etcd unit. It owns nothing: requests go to `task`.
 
+use std::net::SocketAddr;
+
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::client::EtcdTlsError;
@@ -30,6 +32,7 @@ pub struct EtcdUnit {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) status: watch::Receiver<EtcdStatus>,
     pub(super) peers: PeerRelay,
+    pub(super) other_voters: watch::Sender<Vec<SocketAddr>>,
     pub(super) log: ProcessLog,
 }
 
@@ -44,6 +47,11 @@ impl EtcdUnit {
     /// Sets the addresses of the members. Restarts nothing.
     pub fn set_peers(&self, routes: EtcdPeerRoutes) {
         self.peers.set_routes(routes);
+    }
+
+    /// Sets the peer addresses of the other voters, with which etcd compares its data at its start.
+    pub fn set_other_voters(&self, peers: Vec<SocketAddr>) {
+        self.other_voters.send_replace(peers);
     }
 
     /// Returns the checks that connections to other members wait for.

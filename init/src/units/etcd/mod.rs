@@ -3,12 +3,14 @@
 
 pub mod binary;
 pub mod client;
+mod corruption_checks;
 pub mod credentials;
 pub mod dir;
 mod handle;
 mod log_errors;
 mod peer_relay;
 mod probe;
+mod recovery;
 pub mod restore;
 pub mod spec;
 mod start_check;

@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use muster_boot::kill_with_parent;
-use muster_types::etcd::initial_cluster;
+use muster_types::etcd::{EtcdPeer, InitialClusterState, initial_cluster};
 use muster_types::text::sanitize;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ use super::binary::{EtcdProgram, InstalledEtcdProgram, LocateError, locate};
 use super::client::snapshot::{self, SnapshotDigest, SnapshotFileError, VerifiedSnapshot};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::{EtcdSpec, path_argument};
-use super::start_record::StartRecord;
+use super::start_record::{InitialCluster, StartRecord};
 use muster_files::WriteError;
 
 /// Timeout of a restore: enough for 8 GiB on a slow disk.
@@ -94,13 +94,47 @@ pub async fn restore(
     // A unique name: a tool started by a killed process may still be writing.
     let temporary =
         dir.root().join(format!("{TEMPORARY_PREFIX}{}-{}", spec.generation, std::process::id()));
-    run(&find_tool(&spec.binary).await?, spec, file, &temporary).await?;
+    let own = EtcdPeer { name: spec.name.clone(), url: spec.initial_peer_url() };
+    run(&find_tool(&spec.binary).await?, &own, &spec.initial, file, &temporary).await?;
     let (dir, spec) = (dir.clone(), spec.clone());
     let digest = verified.digest;
     let installed =
         tokio::task::spawn_blocking(move || install(&dir, &spec, &temporary, digest)).await;
     installed.expect("installing does not panic")?;
     Ok(RestoreOutcome::Done(verified))
+}
+
+/// Restores a snapshot into the new directory `to`, as the data of the only member of a new cluster. The
+/// directory is durable on return. [`install_staged`] makes it a member's.
+pub async fn stage(
+    etcd: &InstalledEtcdProgram,
+    own: EtcdPeer,
+    token: String,
+    file: &Path,
+    to: &Path,
+) -> Result<(), RestoreError> {
+    let initial =
+        InitialCluster { state: InitialClusterState::New, token, members: vec![own.clone()] };
+    run(&find_tool(etcd).await?, &own, &initial, file, to).await?;
+    let to = to.to_owned();
+    let sync = move || muster_files::sync_tree(&to).and_then(|()| muster_files::sync_parent(&to));
+    Ok(tokio::task::spawn_blocking(sync).await.expect("syncing does not panic")?)
+}
+
+/// Makes the result of [`stage`] the data of this member, unless it has had data. Fails if the member would
+/// start empty. Blocks.
+pub fn install_staged(
+    dir: &EtcdDir,
+    spec: &EtcdSpec,
+    staged: &Path,
+    digest: SnapshotDigest,
+) -> Result<(), RestoreError> {
+    match dir.generation_state(spec.generation)? {
+        GenerationState::Absent | GenerationState::Started(_) if !spec.known_to_cluster => {
+            install(dir, spec, staged, digest)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Removes the temporary directories of interrupted restores.
@@ -152,18 +186,18 @@ async fn find_tool(etcd: &InstalledEtcdProgram) -> Result<InstalledEtcdProgram, 
 
 async fn run(
     tool: &InstalledEtcdProgram,
-    spec: &EtcdSpec,
+    own: &EtcdPeer,
+    initial: &InitialCluster,
     file: &Path,
     to: &Path,
 ) -> Result<(), RestoreError> {
-    let initial = &spec.initial;
     let mut arguments: Vec<OsString> = ["snapshot", "restore"].map(OsString::from).into();
     arguments.push(file.into());
     for (name, value) in [
-        ("name", spec.name.to_string()),
+        ("name", own.name.to_string()),
         ("initial-cluster", initial_cluster(&initial.members)),
         ("initial-cluster-token", initial.token.clone()),
-        ("initial-advertise-peer-urls", spec.initial_peer_url()),
+        ("initial-advertise-peer-urls", own.url.clone()),
         ("data-dir", path_argument(to)),
     ] {
         arguments.push(format!("--{name}={value}").into());

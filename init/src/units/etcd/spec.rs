@@ -10,6 +10,7 @@ use muster_types::etcd::{EtcdGeneration, InitialClusterState, initial_cluster, u
 use muster_types::{NodeName, Timeline};
 
 use super::binary::InstalledEtcdProgram;
+use super::corruption_checks;
 use super::credentials::{CredentialPaths, EtcdCredentials};
 use super::dir::EtcdDir;
 use super::peer_relay::PeerRelay;
@@ -163,6 +164,8 @@ impl EtcdSpec {
         set("snapshot-count", &SNAPSHOT_COUNT.to_string());
         set("logger", "zap");
         set("log-outputs", "stderr");
+        arguments
+            .extend(corruption_checks::flags(self.binary.version).iter().map(ToString::to_string));
         arguments
     }
 

@@ -1,5 +1,6 @@
-//! Decides from the disk and the spec whether a member may start. Never starts one.
+//! Decides from the disk and the spec whether a member may start. A recovery comes first.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,9 +10,11 @@ use tokio::sync::watch;
 use super::binary::{EtcdProgram, InstalledEtcdProgram, locate_blocking};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::spec::EtcdSpec;
-use super::start_record::{RecoveryRecord, StartRecord};
+use super::start_record::StartRecord;
 use super::upgrade::{VersionError, check_version};
-use super::wal::{WalEnd, WalError};
+use super::wal::WalError;
+use super::{corruption_checks, recovery};
+use crate::logs::ProcessLog;
 use crate::supervisor::{CommandSpec, StartCheck, StartRefusal};
 use crate::units::ProgramVersion;
 
@@ -91,59 +94,48 @@ impl EtcdDir {
             }
         }
     }
-
-    /// Prepares a start in which the member drops all others, if its recovery is not over. Returns true then.
-    ///
-    /// A recovery is over once the term has risen: the member has been elected, and others may have been added
-    /// since. Dropping those would make two clusters. etcd syncs a new term before it serves.
-    fn prepare_recovery(&self, spec: &EtcdSpec) -> Result<bool, StartCheckError> {
-        let (Some(timeline), GenerationState::Intact(mut record)) =
-            (spec.recovery, self.generation_state(spec.generation)?)
-        else {
-            return Ok(false);
-        };
-        let begun = record.recovery.filter(|begun| begun.timeline >= timeline);
-        if begun.is_some_and(|begun| begun.from_term.is_none()) {
-            return Ok(false);
-        }
-        let end = WalEnd::read(&self.data(spec.generation))?;
-        let term = end.current_term();
-        let begun = begun.unwrap_or(RecoveryRecord { timeline, from_term: Some(term) });
-        let from_term = begun.from_term.filter(|from| term <= *from);
-        record.recovery = Some(RecoveryRecord { from_term, ..begun });
-        self.write(spec.generation, &record)?;
-        if from_term.is_some() {
-            end.commit_all()?;
-        }
-        Ok(from_term.is_some())
-    }
 }
 
 /// The check that the supervisor runs before every start. `command` returns the command for the
-/// binary that is there now; `started` gets its version.
+/// binary that is there now.
 pub(super) fn start_check(
     dir: EtcdDir,
     spec: EtcdSpec,
     command: impl Fn(InstalledEtcdProgram) -> CommandSpec + Send + Sync + 'static,
-    started: watch::Sender<Option<ProgramVersion>>,
+    shared: StartContext,
 ) -> StartCheck {
+    let StartContext { started, other_voters, log } = shared;
     Arc::new(move |next: &mut CommandSpec| {
         let binary = locate_blocking(EtcdProgram::Etcd, Some(&spec.binary.path))
             .map_err(|error| StartRefusal::NotYet(chain(&error)))?;
         let version = binary.version;
-        if matches!(dir.generation_state(spec.generation), Ok(GenerationState::Absent)) {
+        let is_new = matches!(dir.generation_state(spec.generation), Ok(GenerationState::Absent));
+        if is_new {
             // Runs on the child's thread, so it blocks nothing else.
             std::thread::sleep(spec.first_start_delay());
         }
         dir.check_start(&EtcdSpec { binary: binary.clone(), ..spec.clone() })?;
         *next = command(binary);
-        if dir.prepare_recovery(&spec)? {
-            tracing::warn!("starting etcd as the only member of its cluster");
-            next.arguments.push("--force-new-cluster".into());
+        recovery::run(&dir, &spec, next, &log).map_err(|e| StartRefusal::NotYet(chain(&e)))?;
+        // Only at the node's start: a member that has failed the check must not get in while another one is off.
+        let (is_first, others) = (started.borrow().is_none(), other_voters.borrow().clone());
+        if is_first && !is_new && !corruption_checks::all_listen(&others) {
+            tracing::info!("another member is off, so etcd compares its data only later");
+            corruption_checks::skip_initial(next);
         }
         started.send_replace(Some(version));
         Ok(())
     })
+}
+
+/// The parts of the unit that its start checks use.
+#[derive(Debug, Clone)]
+pub(super) struct StartContext {
+    /// Version of the binary that was started last.
+    pub(super) started: watch::Sender<Option<ProgramVersion>>,
+    /// Peer addresses of the other voters.
+    pub(super) other_voters: watch::Receiver<Vec<SocketAddr>>,
+    pub(super) log: ProcessLog,
 }
 
 #[cfg(test)]

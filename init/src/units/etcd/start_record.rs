@@ -56,8 +56,20 @@ pub struct StartRecord {
 #[serde(rename_all = "camelCase")]
 pub(super) struct RecoveryRecord {
     pub(super) timeline: Timeline,
-    /// etcd's term when the recovery began; `None` once a higher one was seen.
+    /// etcd's term when the recovery began; `None` once it is over.
     pub(super) from_term: Option<u64>,
+    /// The revision with which etcd will continue. While this is set, it has served no client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) revision: Option<i64>,
+}
+
+impl RecoveryRecord {
+    /// Returns true if other members may have been added since. Dropping those would make two clusters.
+    ///
+    /// An older `musterd` records no revision, and lets etcd serve as soon as its term has risen.
+    pub(super) fn is_over(&self, term: u64) -> bool {
+        self.revision.is_none() && self.from_term.is_none_or(|from| term > from)
+    }
 }
 
 impl StartRecord {

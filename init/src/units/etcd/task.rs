@@ -20,14 +20,14 @@ use super::log_errors::last_error;
 use super::peer_relay::{PeerRelay, PeerRelayTask};
 use super::probe::{Probe, ProbeResult};
 use super::spec::EtcdSpec;
-use super::start_check::start_check;
+use super::start_check::{StartContext, start_check};
 use super::status::EtcdStatus;
 use crate::logs::{LogConfig, ProcessLog};
 use crate::supervisor::{
     ProcessPhase, ProcessSpec, ProcessStatus, StartRefusal, SupervisionPolicy, Supervisor,
     SupervisorTask,
 };
-use crate::units::{ProgramVersion, UnitHealth, UnitPhase};
+use crate::units::{UnitHealth, UnitPhase};
 
 /// Probe interval while etcd starts.
 const STARTING_INTERVAL: Duration = Duration::from_millis(50);
@@ -57,13 +57,18 @@ impl EtcdUnit {
         let log = ProcessLog::new(LogConfig::new(dir.log().join("etcd.log")));
         let (supervisor, process) = Supervisor::new("etcd", policy, log.clone());
         let (peers, relay) = PeerRelay::open()?;
+        let other_voters = watch::Sender::default();
         let task = EtcdUnitTask {
             process_status: supervisor.status(),
             dir,
             supervisor,
             tasks: Some((process, relay)),
             peers: peers.clone(),
-            started_version: watch::Sender::new(None),
+            starts: StartContext {
+                started: watch::Sender::new(None),
+                other_voters: other_voters.subscribe(),
+                log: log.clone(),
+            },
             spec: None,
             probe: None,
             next_probe: None,
@@ -74,7 +79,7 @@ impl EtcdUnit {
             inbox,
             publish,
         };
-        Ok((Self { requests, status, peers, log }, task))
+        Ok((Self { requests, status, peers, other_voters, log }, task))
     }
 }
 
@@ -88,8 +93,7 @@ pub struct EtcdUnitTask {
     tasks: Option<(SupervisorTask, PeerRelayTask)>,
     process_status: watch::Receiver<ProcessStatus>,
     peers: PeerRelay,
-    /// Version of the binary that was started last.
-    started_version: watch::Sender<Option<ProgramVersion>>,
+    starts: StartContext,
     /// The spec applied last, and its probe.
     spec: Option<EtcdSpec>,
     probe: Option<Probe>,
@@ -203,7 +207,7 @@ impl EtcdUnitTask {
                 self.dir.clone(),
                 spec.clone(),
                 command,
-                self.started_version.clone(),
+                self.starts.clone(),
             )),
         };
         self.supervisor.set_spec(desired).await.map_err(|_| EtcdUnitError::Stopped)?;
@@ -232,7 +236,7 @@ impl EtcdUnitTask {
             (self.probes, self.has_answered, self.served) = (0, false, false);
             self.next_probe = self.schedule_probe(Duration::ZERO);
         }
-        let version = *self.started_version.borrow();
+        let version = *self.starts.started.borrow();
         self.publish(|status| {
             status.version = version;
             if phase == UnitPhase::Lost {

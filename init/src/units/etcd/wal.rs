@@ -18,6 +18,7 @@ use prost::Message;
 const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 const PREVIOUS_CRC: i64 = 4;
+const SNAPSHOT: i64 = 5;
 
 /// Maximum size of a record in bytes. etcd limits a request to 1.5 MiB, and advises at most 10 MiB.
 const MAX_RECORD: u64 = 16 << 20;
@@ -46,6 +47,13 @@ struct Entry {
     term: u64,
     #[prost(uint64, tag = "3")]
     index: u64,
+}
+
+/// `walpb.Snapshot`, without its index and members.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct SnapshotMarker {
+    #[prost(uint64, tag = "2")]
+    term: u64,
 }
 
 /// `raftpb.HardState`.
@@ -82,6 +90,7 @@ pub struct WalEnd {
 struct Records {
     last: Option<Entry>,
     state: HardState,
+    snapshot: SnapshotMarker,
     crc: u32,
     /// Bytes of their frames.
     length: u64,
@@ -114,6 +123,11 @@ impl WalEnd {
     /// The member's current term. It rises with each election.
     pub(super) fn current_term(&self) -> u64 {
         self.records.state.term.max(self.term)
+    }
+
+    /// The term of the last Raft snapshot in this file; 0 for none. etcd commits its database before it takes one.
+    pub(super) fn snapshot_term(&self) -> u64 {
+        self.records.snapshot.term
     }
 
     /// Marks every entry as committed, as this member would as the next leader. etcd must not run.
@@ -199,6 +213,7 @@ impl Records {
         match kind {
             ENTRY => self.last = Some(Entry::decode(data.as_slice()).ok()?),
             HARD_STATE => self.state = HardState::decode(data.as_slice()).ok()?,
+            SNAPSHOT => self.snapshot = SnapshotMarker::decode(data.as_slice()).ok()?,
             _ => {}
         }
         self.crc = crc;

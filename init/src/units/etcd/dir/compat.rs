@@ -31,7 +31,8 @@ fn a_start_record_is_read_as_it_was_written() {
     versions.version = "3.5.16".parse().ok();
     versions.agreed_version = "3.4.23".parse().ok();
     let mut recovered = record();
-    recovered.recovery = Some(RecoveryRecord { timeline: Timeline(1), from_term: Some(7) });
+    recovered.recovery =
+        Some(RecoveryRecord { timeline: Timeline(1), from_term: Some(7), revision: None });
     for (name, record) in [
         ("etcd/g2.started.json", record()),
         ("etcd/g2.started-with-versions.json", versions),

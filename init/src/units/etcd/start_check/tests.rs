@@ -190,30 +190,12 @@ fn a_damaged_or_newer_record_stops_the_start() {
 }
 
 #[test]
-fn a_member_drops_the_others_until_it_was_elected_and_once_for_each_recovery() {
-    let directory = tempfile::tempdir().unwrap();
-    let dir = EtcdDir::new(directory.path().to_owned());
-    dir.check_start(&spec(0)).unwrap();
-    let member = dir.data(EtcdGeneration(0)).join("member");
-    for folder in ["wal", "snap"] {
-        fs::create_dir_all(member.join(folder)).unwrap();
-    }
-    fs::write(member.join("snap/db"), "").unwrap();
-    let is_forced = |timeline: Option<u64>, term| {
-        let log = crate::units::etcd::wal::tests::file_in(term);
-        fs::write(member.join("wal/0-0.wal"), log).unwrap();
-        let recovery = timeline.map(muster_types::Timeline);
-        dir.prepare_recovery(&EtcdSpec { recovery, ..spec(0) }).unwrap()
+fn a_recovery_is_repeated_until_etcd_may_have_served() {
+    let is_over = |(from_term, revision, term)| {
+        let timeline = muster_types::Timeline(1);
+        crate::units::etcd::start_record::RecoveryRecord { timeline, from_term, revision }
+            .is_over(term)
     };
-    let starts = [
-        (None, 4),
-        (Some(1), 4),
-        (Some(1), 4),
-        (Some(1), 5),
-        (Some(1), 4),
-        (Some(2), 5),
-        (Some(1), 6),
-    ];
-    let forced = starts.map(|(timeline, term)| is_forced(timeline, term));
-    assert_eq!(forced, [false, true, true, false, false, true, false]);
+    let starts = [(Some(4), Some(9), 5), (None, None, 4), (Some(4), None, 4), (Some(4), None, 5)];
+    assert_eq!(starts.map(is_over), [false, true, false, true]);
 }

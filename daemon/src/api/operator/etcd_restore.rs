@@ -1,0 +1,163 @@
+//! Operator calls that plan, begin and follow a restore of etcd. They need a leader, and no etcd.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use muster_backup::BackupContents;
+use muster_messages::operator::etcd_restore_reply::Phase;
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_state::command::{BeginEtcdRestore, EtcdRestoreStep};
+use muster_state::etcd::EtcdMemberPhase;
+use muster_state::{ClusterState, Command, EtcdRestorePhase, Member};
+use muster_types::NodeId;
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::{CallContext, refusal_status};
+use crate::etcd::live_restore::check::{UnfitBackup, check_origin, check_readable};
+use crate::membership::convert;
+
+/// Time limit for the source to store a chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(45);
+
+impl From<UnfitBackup> for Status {
+    fn from(error: UnfitBackup) -> Self {
+        Self::failed_precondition(error.to_string())
+    }
+}
+
+impl OperatorContext {
+    pub(super) async fn plan_etcd_restore(
+        &self,
+        caller: &CallContext,
+        request: wire::PlanEtcdRestoreRequest,
+    ) -> Result<wire::PlanEtcdRestoreReply, Status> {
+        let state = self.current().await?;
+        state.check_restore().map_err(refusal_status)?;
+        let backup = BackupContents {
+            etcd_version: request.etcd_version,
+            peer_urls: request.peer_urls,
+            encrypted_samples: request.encrypted_samples,
+            ..Default::default()
+        };
+        if !request.allow_foreign {
+            check_origin(&state, &backup)?;
+        }
+        check_readable(&state, &backup)?;
+        let named = caller.node.as_deref().map(|name| control_plane_node(&state, name));
+        let named = named.transpose()?;
+        let (members, nodes) = self.ask_control_plane(caller, &state).await?;
+        let candidates = members.iter().zip(&nodes).filter(|(member, node)| {
+            node.raft.is_some() && named.is_none_or(|named| named == member.id)
+        });
+        let (_, source) = candidates
+            .min_by_key(|(member, node)| rank(&state, member, node))
+            .ok_or_else(|| {
+                Status::failed_precondition("that node does not answer; name another one, or none")
+            })?;
+        let others = || nodes.iter().filter(|node| node.name != source.name);
+        let name = |node: &wire::NodeInventory| node.name.clone();
+        Ok(wire::PlanEtcdRestoreReply {
+            source: name(source),
+            others: others().map(name).collect(),
+            silent: others().filter(|node| node.raft.is_none()).map(name).collect(),
+            has_data: source.etcd.is_some() || !source.etcd_problem.is_empty(),
+            restarts_api_servers: state.kubernetes().is_some(),
+            last_id: state.last_restore_id(),
+        })
+    }
+
+    pub(super) async fn upload_etcd_backup(
+        &self,
+        caller: &CallContext,
+        request: wire::UploadEtcdBackupRequest,
+    ) -> Result<wire::UploadEtcdBackupReply, Status> {
+        let source = control_plane_node(&self.group.state(), &request.source)?;
+        let call = (OperatorMethod::UploadEtcdBackup, &request);
+        self.call_node_within(CHUNK_TIMEOUT, &caller.key, source, call).await
+    }
+
+    pub(super) async fn restore_etcd(
+        &self,
+        caller: &CallContext,
+        request: wire::RestoreEtcdRequest,
+    ) -> Result<wire::EtcdRestoreReply, Status> {
+        let state = self.before_change().await?;
+        let digest = request.sha256.try_into();
+        let begin = BeginEtcdRestore {
+            id: request.last_id.saturating_add(1),
+            source: control_plane_node(&state, &request.source)?,
+            digest: digest.map_err(|_| Status::invalid_argument("a SHA-256 has 32 bytes"))?,
+            allows_foreign: request.allow_foreign,
+            by: caller.actor,
+        };
+        self.propose(Command::RestoreEtcd(EtcdRestoreStep::Begin(begin))).await?;
+        Ok(progress(&*self.current().await?))
+    }
+
+    pub(super) async fn abort_etcd_restore(
+        &self,
+        caller: &CallContext,
+        _: wire::AbortEtcdRestoreRequest,
+    ) -> Result<wire::EtcdRestoreReply, Status> {
+        let id = self.before_change().await?.last_restore_id();
+        let (reason, by) = ("an operator has aborted it".to_owned(), caller.actor);
+        self.propose(Command::RestoreEtcd(EtcdRestoreStep::Fail { id, reason, by })).await?;
+        Ok(progress(&*self.current().await?))
+    }
+
+    pub(super) async fn etcd_restore_status(
+        &self,
+        _: &CallContext,
+        _: wire::EtcdRestoreStatusRequest,
+    ) -> Result<wire::EtcdRestoreReply, Status> {
+        Ok(progress(&*self.current().await?))
+    }
+}
+
+fn control_plane_node(state: &ClusterState, name: &str) -> Result<NodeId, Status> {
+    let member = state.find(name).map_err(refusal_status)?;
+    if member.is_control_plane() {
+        return Ok(member.id);
+    }
+    let name = &member.name;
+    Err(Status::failed_precondition(format!("{name} is a worker; name a control-plane node")))
+}
+
+fn votes(state: &ClusterState, node: &NodeId) -> bool {
+    state.etcd().node(node).is_some_and(|plan| matches!(plan.phase, EtcdMemberPhase::Voter { .. }))
+}
+
+/// Orders the nodes by the data that they would save: voters that serve come first, then the newest log.
+fn rank(state: &ClusterState, member: &Member, node: &wire::NodeInventory) -> impl Ord + use<> {
+    let is_current = node.etcd_serves && votes(state, &member.id);
+    (!is_current).then(|| Reverse(node.etcd.as_ref().map(convert::log_end)))
+}
+
+fn progress(state: &ClusterState) -> wire::EtcdRestoreReply {
+    let Some((restore, phase)) = state.etcd_restore() else {
+        return wire::EtcdRestoreReply::default();
+    };
+    let (phase, problem) = match phase {
+        EtcdRestorePhase::Preparing => (Phase::Preparing, ""),
+        EtcdRestorePhase::Starting => (Phase::Starting, ""),
+        EtcdRestorePhase::Joining => (Phase::Joining, ""),
+        EtcdRestorePhase::Done => (Phase::Done, ""),
+        EtcdRestorePhase::Failed(reason) => (Phase::Failed, reason),
+    };
+    let nodes = state.etcd().nodes().map(|(node, _)| node);
+    let waiting = nodes.filter(|node| phase == Phase::Joining && !votes(state, node));
+    let mut waiting: Vec<_> = waiting.map(|node| state.name_or_id(node)).collect();
+    waiting.sort();
+    let restored = restore.restored();
+    wire::EtcdRestoreReply {
+        id: restore.request.id,
+        phase: phase.into(),
+        source: state.name_or_id(&restore.request.source),
+        sha256: restore.request.digest.to_vec(),
+        revision: restored.map_or(0, |restored| restored.revision),
+        previous_data: restored.and_then(|it| it.previous_data.clone()).unwrap_or_default(),
+        problem: problem.to_owned(),
+        waiting,
+    }
+}
