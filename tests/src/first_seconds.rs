@@ -123,7 +123,11 @@ pub fn snapshot(epoch: u64) -> Option<(SnapshotDigest, Vec<u8>)> {
     if epoch.is_multiple_of(12) {
         return None;
     }
-    let database = vec![u8::try_from(epoch % 256).unwrap_or(0); 512];
+    let packed = &include_bytes!("../../init/backup/samples/snapshot.gz")[..];
+    let mut database = Vec::new();
+    std::io::copy(&mut flate2::read::GzDecoder::new(packed), &mut database).expect("it is gzip");
+    // The sample's checksum becomes part of an unused sector.
+    database.resize(database.len().next_multiple_of(512), u8::try_from(epoch % 256).unwrap_or(0));
     let hash = digest(&SHA256, &database);
     let digest = SnapshotDigest(hash.as_ref().try_into().expect("SHA-256 has 32 bytes"));
     Some((digest, [&database, hash.as_ref()].concat()))

@@ -4,6 +4,8 @@
 mod audited;
 mod confirmations;
 mod differing_data;
+mod large_member;
+mod live_restore;
 mod moved_founder;
 mod moves;
 mod operators;

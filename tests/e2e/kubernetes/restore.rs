@@ -1,11 +1,16 @@
-//! A new cluster from the snapshot of one whose keys were rotated. Its machine runs a containerd of its own, and the clock
+//! Restores: of a running cluster, and as a new one.
+//!
+//! The new cluster comes from the snapshot of one whose keys were rotated. Its machine runs a containerd of its own, and the clock
 //! of its `musterd` is two hours ahead. Its DNS for pods is disabled.
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::AddressFamilies;
-use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
+use muster_tests::{
+    ClusterPlan, DaemonVersion, LabCluster, eventually, exclusive_scenario, scenario,
+};
 
 use super::kubectl::{Kubectl, until_ready, until_shown};
 use super::machine::shell;
@@ -13,6 +18,45 @@ use super::manifests::{config_map, set_manifests, until_applied};
 use super::rotation::{NEW_KEY, READ_SECRET};
 
 const SOCKET: &str = "/run/other/containerd/containerd.sock";
+
+#[test]
+fn a_running_cluster_returns_to_its_backup_and_its_watchers_follow() {
+    exclusive_scenario("kubernetes-live-restore", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
+        cluster.start_all()?;
+        let kubectl = until_ready(&cluster)?;
+        kubectl.run("create secret generic kept --from-literal=word=hunter2")?.success()?;
+        let file = cluster.operator.dir().join("snapshot").display().to_string();
+        cluster.ctl(&["etcd", "snapshot", &file])?.success()?;
+        kubectl.run("delete secret kept")?.success()?;
+        let line = "create secret generic later -o jsonpath={.metadata.resourceVersion}";
+        let seen = kubectl.run(line)?.success()?;
+
+        cluster.ctl(&["etcd", "restore", &file, "--yes"])?.success()?;
+        cluster.until_shown("logs musterd", "restarting the API server after a restore")?;
+        kubectl.until(READ_SECRET, "hunter2")?;
+        kubectl.until("get secret later --ignore-not-found", "")?;
+        let watch =
+            format!("get --raw /api/v1/secrets?watch=1&timeoutSeconds=5&resourceVersion={seen}");
+        until_shown("too old resource version", || kubectl.run(&watch))?;
+        // This needs the watches of the controllers, the scheduler and kubelet.
+        eventually("the workload", || kubectl.run("apply -f web.yaml")?.success())?;
+        kubectl.until("get deployment web -o jsonpath={.status.readyReplicas}", "1")?;
+        cluster.until_healthy()?;
+
+        // Every cluster stores its first key under the same name.
+        cluster.kill("cp-1")?;
+        fs::rename(cluster.node("cp-1").host.dir().join("state"), lab.dir().join("old"))?;
+        let (mut document, config) = (cluster.document()?, cluster.config.clone());
+        document["cluster"]["secretboxEncryptionSecret"] = format!("{}=", "A".repeat(43)).into();
+        cluster.write_config(&config, &document)?;
+        cluster.start_with("cp-1", &config, &["--restore-etcd", &file])?;
+        let mut process = cluster.node_mut("cp-1").process.take().context("a process")?;
+        ensure!(process.wait_exit(HEALTHY)?.code() == Some(78));
+        ensure!(fs::read_to_string(process.log())?.contains("a key that this cluster lacks"));
+        Ok(())
+    });
+}
 
 /// Makes the machine start a containerd before `musterd`. `old` has the configuration and the sandbox image for it.
 fn add_runtime(new: &mut LabCluster, old: &LabCluster) -> Result<()> {

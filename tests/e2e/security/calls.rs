@@ -40,6 +40,10 @@ const IMPORT: &str = concat!(
 /// No node has a containerd that would read the file.
 const IMPORT_IMAGES: &str = concat!("image import ", env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
 
+/// The snapshot is of another cluster.
+const RESTORE: &str =
+    concat!("etcd restore ", env!("CARGO_MANIFEST_DIR"), "/../init/backup/samples/snapshot.gz");
+
 /// Every command that calls the cluster. A call without a row fails the tests.
 pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Version, "version", 0, &[0]),
@@ -105,6 +109,11 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::EtcdMembers, "etcd members", 0, &[0]),
     row(OperatorMethod::EtcdStatus, "etcd status", 0, &[0]),
     row(OperatorMethod::EtcdSnapshot, "etcd snapshot OUT/snapshot", 0, &[0]),
+    row(OperatorMethod::PlanEtcdRestore, RESTORE, 1, &[1]),
+    row(OperatorMethod::UploadEtcdBackup, RESTORE, 1, &[1]),
+    row(OperatorMethod::RestoreEtcd, RESTORE, 1, &[1]),
+    row(OperatorMethod::AbortEtcdRestore, "etcd restore --abort", 1, &[1]),
+    row(OperatorMethod::EtcdRestoreStatus, "etcd restore --status", 0, &[0]),
     row(OperatorMethod::EtcdAlarms, "etcd alarms", 0, &[0]),
     row(OperatorMethod::EtcdDisarm, "etcd alarms --disarm", 0, &[0]),
     row(OperatorMethod::EtcdDefrag, "etcd defrag", 0, &[0]),

@@ -16,7 +16,7 @@ use super::corruption_checks;
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::log_errors::last_error;
 use super::spec::EtcdSpec;
-use super::start_record::{RecoveryRecord, StartRecord};
+use super::start_record::RecoveryRecord;
 use super::wal::{WalEnd, WalError};
 use crate::logs::ProcessLog;
 use crate::supervisor::{CommandSpec, TemporaryProcess};
@@ -68,8 +68,9 @@ pub(super) fn run(
     }
     let write = |from_term, revision| {
         let timeline = begun.map_or(timeline, |begun| begun.timeline);
-        let recovery = Some(RecoveryRecord { timeline, from_term, revision });
-        dir.write(spec.generation, &StartRecord { recovery, ..record.clone() })
+        let mut record = record.clone();
+        record.recovery = Some(RecoveryRecord { timeline, from_term, revision });
+        dir.write(spec.generation, &record)
     };
     let revision = match begun.and_then(|begun| begun.revision) {
         Some(revision) => revision,
