@@ -327,7 +327,7 @@ async fn execute(
         Command::Image(image) => image.run(&mut api()?, out).await,
         Command::Describe(describe) => describe.run(&mut api()?, out).await,
         Command::Services(services) => services.run(&mut api()?, out).await,
-        Command::Service(service) => service.run(&mut api()?, out).await,
+        Command::Service(service) => service.run(&mut api()?, global.timeout, out).await,
         Command::Logs(logs) => logs.run(&mut api()?, out).await,
         Command::Machine(machine) => machine.run(&mut api()?, out).await,
         Command::Files(files) => files.run(&mut api()?, out).await,

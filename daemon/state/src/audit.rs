@@ -216,6 +216,7 @@ impl ClusterState {
             Command::Report(_)
             | Command::RecordAudit(_)
             | Command::RecordEvent(_)
+            | Command::ChangeSlot(_)
             | Command::Barrier
             | Command::Checkpoint => return None,
         };

@@ -16,7 +16,9 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use self::rollout::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+pub use self::rollout::{
+    ControlRollout, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout, TakeSlot,
+};
 use super::authorities::ClusterAuthorities;
 use super::codec::is_default;
 use super::etcd::{EtcdChange, EtcdReport};
@@ -78,6 +80,8 @@ pub enum Command {
     ControlRollout(ControlRollout),
     /// A step of the leader in a rollout.
     StepRollout(StepRollout),
+    /// A change of the disruption slot for an operator's call or an updater.
+    ChangeSlot(SlotChange),
     /// Adds a release to the catalogue. A repetition is harmless.
     AddRelease(Box<AddRelease>),
     /// Removes a release from the catalogue. A repetition is harmless.
@@ -269,8 +273,8 @@ pub struct RemoveMember {
     pub by: AuditActor,
     /// Remove the node even if etcd may lose its quorum.
     pub force: bool,
-    /// Log index of the state in which the earlier steps were decided. Only the leader reads it, before the
-    /// append, so it needs no feature level.
+    /// Log index of the state in which the earlier steps were decided. Below level 5 only the leader
+    /// reads it, before the append, so it needs no feature level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decided_index: Option<LogIndex>,
 }

@@ -149,6 +149,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("checkpoint", Command::Checkpoint),
     ];
     commands.extend(commands_of_level_two().into_iter().chain(crate::rollout::samples::commands()));
+    commands.extend(crate::rollout::samples::slot_changes());
     commands.extend(newer_starts().into_iter().chain(reencryption()).chain(starts_in_stages()));
     commands.extend(events::samples().into_iter().chain(image_archives::samples()));
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
@@ -255,6 +256,7 @@ fn every_command_has_a_sample() {
         Command::Recover(_) => 28,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
+        Command::ChangeSlot(_) => 31,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -262,7 +264,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..31).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..32).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.
@@ -414,6 +416,7 @@ fn a_state_is_read_as_it_was_written() {
     guarded("cluster-state-operators", &state_with_operators());
     guarded("cluster-state-with-config", &state_with_config());
     guarded("cluster-state-with-rollout", &state_with_rollout());
+    guarded("rollouts-with-holds", &crate::rollout::samples::with_holds(&state_with_rollout()));
     guarded("cluster-state-with-release", &state_with_release());
     guarded("cluster-state-with-kubernetes", &state_with_kubernetes());
     guarded("cluster-state-with-image-archive", &image_archives::sample_state());

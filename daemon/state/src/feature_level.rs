@@ -26,6 +26,9 @@ pub const EVENTS: FeatureLevel = FeatureLevel(3);
 /// The level of reboots, rollbacks, rotations, failure domains and programs as checks.
 pub const NEWER_ROLLOUTS: FeatureLevel = FeatureLevel(3);
 
+/// The level of [`Command::ChangeSlot`], and of rollouts that overtake another.
+pub const SLOT_HOLDS: FeatureLevel = FeatureLevel(5);
+
 /// The level of [`Command::Recover`].
 pub const RECOVERY: FeatureLevel = FeatureLevel(3);
 
@@ -57,6 +60,7 @@ impl Command {
             Self::StartRollout(start) if !start.drains.is_empty() => UPGRADE_DRAINS,
             Self::StartRollout(start) => rollout_level(start),
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
+            Self::ChangeSlot(_) => SLOT_HOLDS,
             Self::RecordEvent(_) => EVENTS,
             Self::Recover(_) => RECOVERY,
             Self::AddImageArchive(_) | Self::RemoveImageArchive(_) => IMAGE_ARCHIVES,

@@ -180,6 +180,7 @@ impl ClusterState {
             Command::StartRollout(start) => self.start_rollout(at, start),
             Command::ControlRollout(control) => self.control_rollout(at, control),
             Command::StepRollout(step) => self.step_rollout(at, step),
+            Command::ChangeSlot(change) => self.change_slot(at, change),
             Command::AddRelease(add) => self.add_release(add),
             Command::RemoveRelease(remove) => self.remove_release(remove),
             Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),

@@ -109,7 +109,7 @@ impl ClusterState {
     ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&remove.by, OperatorMethod::RemoveRelease)?;
         let needed = Disruption::Upgrade { release: remove.digest };
-        if let Some(rollout) = self.rollout().filter(|rollout| rollout.disruption == needed) {
+        if let Some(rollout) = self.open_rollouts().find(|rollout| rollout.disruption == needed) {
             return Err(CommandRefusal::new(
                 RefusalKind::Conflict,
                 format!(

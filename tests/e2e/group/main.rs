@@ -6,6 +6,7 @@ mod bad_releases;
 mod clocks;
 mod copied_members;
 mod failures;
+mod one_lock;
 mod partitions;
 mod reboots;
 mod rollout_faults;

@@ -44,7 +44,8 @@ impl OperatorContext {
         let state = self.before_change().await?;
         let level = state.newest_feature_level();
         if level > state.feature_level() {
-            if let Some(rollout) = state.rollout().filter(|rollout| rollout.disruption.is_switch())
+            if let Some(rollout) =
+                state.open_rollouts().find(|rollout| rollout.disruption.is_switch())
             {
                 return Err(Status::failed_precondition(format!(
                     "rollout {} is not over, and its nodes must be able to fall back; see `musterctl rollout status`",

@@ -59,7 +59,7 @@ impl OperatorContext {
         if let Some(reply) = started(&state) {
             return Ok(reply);
         }
-        state.planned_rollout(&start).map_err(refusal_status)?;
+        state.check_start_at(&start, self.group.deadline_time()).map_err(refusal_status)?;
         state
             .check_feature_level(Command::StartRollout(Box::new(start.clone())).feature_level())
             .map_err(refusal_status)?;
@@ -178,7 +178,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::CheckDisruptionRequest,
     ) -> Result<wire::CheckDisruptionReply, Status> {
-        let state = self.current().await?;
+        let state = self.without_returned_holds(None).await?;
         let nodes = select(&state, &request.nodes, "all").map_err(refusal_status)?;
         let workers = nodes.iter().copied().filter(|node| !state.is_control_plane(node)).collect();
         let prober = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
@@ -191,7 +191,8 @@ impl OperatorContext {
         let mut named = state.control_plane_ids();
         named.retain(|node| !request.nodes.is_empty() && nodes.contains(node));
         let nodes = nodes.iter().map(|node| {
-            let slot = state.check_slot(node).err().map(|refusal| refusal.message);
+            let slot = state.check_slot_at(node, self.group.deadline_time());
+            let slot = slot.err().map(|refusal| refusal.message);
             let together = (named.len() > 1 && named.contains(node))
                 .then(|| "control-plane nodes go one at a time, so name only one".to_owned());
             let others = match workers.get(node) {

@@ -36,6 +36,7 @@ impl NodeCalls {
     /// restart at any moment.
     pub async fn stable_health(&self, request: &CheckHealthRequest) -> CheckHealthReply {
         let mut health = self.health();
+        self.call_flag.show_in(&mut health);
         if let Some(planned) = &request.planned {
             match self.disruptions.prepare(planned, &self.status.status).await {
                 DisruptionProgress::Working => health.is_preparing = true,

@@ -34,6 +34,7 @@ pub use reply::ReplyStream;
 use crate::health::node_status::NodeStatusProvider;
 use crate::machine::unit_orders::UnitOrders;
 use crate::releases::NodeReleases;
+use crate::rollout::call_flag::CallFlag;
 use crate::rollout::disruptions::DisruptionExecutor;
 use probe::ProbeLimiter;
 use reply::{blocking, streamed, unary};
@@ -45,6 +46,7 @@ pub struct NodeCalls {
     pub status: Arc<NodeStatusProvider>,
     /// Operators' orders about the units.
     pub orders: UnitOrders,
+    pub(crate) call_flag: CallFlag,
     pub disruptions: DisruptionExecutor,
     /// Releases on this node's disk.
     pub releases: NodeReleases,
@@ -71,6 +73,7 @@ impl NodeCalls {
             status: Arc::new(status),
             releases,
             orders: UnitOrders::default(),
+            call_flag: CallFlag::default(),
             disruptions,
             logs: Mutex::new(BTreeMap::from([(units::MUSTERD, log)])),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),

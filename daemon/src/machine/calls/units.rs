@@ -7,12 +7,15 @@ use muster_machine::process::{ProcessUsage, usage};
 use muster_messages::operator as wire;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::unit::Phase;
+use muster_state::feature_level::SLOT_HOLDS;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::NodeCalls;
 use crate::health::node_status::unit_with_reason;
 use crate::health::status::PublishedUnit;
+use crate::machine::unit_orders::disruption_of;
+use crate::raft::grpc_status::unavailable;
 
 /// Name of `musterd` among the units.
 pub(super) const MUSTERD: &str = "musterd";
@@ -49,6 +52,7 @@ impl NodeCalls {
         request: wire::ControlUnitRequest,
     ) -> Result<wire::ControlUnitReply, Status> {
         let (name, before) = self.unit(&request.unit)?;
+        self.check_hold(&request).await?;
         let is_done: fn(&PublishedUnit, &PublishedUnit) -> bool = match request.action() {
             Action::Unspecified => return Err(Status::invalid_argument("no action is given")),
             Action::Start => {
@@ -79,6 +83,20 @@ impl NodeCalls {
         timeout(ACTION_TIMEOUT, wait).await.ok();
         let (name, unit) = self.unit(&request.unit)?;
         Ok(wire::ControlUnitReply { unit: Some(with_usage(describe(name, &unit))) })
+    }
+
+    /// Refuses an order whose call has lost the disruption slot: another node may be down by now.
+    async fn check_hold(&self, request: &wire::ControlUnitRequest) -> Result<(), Status> {
+        let group =
+            self.status.status.group().filter(|it| it.state().feature_level() >= SLOT_HOLDS);
+        let Some((group, operation)) = group.zip(disruption_of(request)) else { return Ok(()) };
+        let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
+        if state.is_acting(&group.me(), &operation) {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(
+            "the call has lost the disruption slot; repeat the command",
+        ))
     }
 
     /// Finds a supervised process by its name.

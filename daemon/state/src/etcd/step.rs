@@ -13,6 +13,7 @@ use muster_types::{NodeId, NodeName};
 use super::{EtcdChange, EtcdMemberPhase, EtcdNodePlan, EtcdPlan};
 use crate::ClusterState;
 use crate::quorum::Voters;
+use crate::rollout::SlotOperation;
 
 /// The observed state of etcd, read **after** the replicated state, from a member that has
 /// just answered a read that needs a quorum: etcd 3.4 answers a plain list from memory, however
@@ -51,12 +52,14 @@ pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Etc
         return None;
     }
     let planner = Planner { plan: state.etcd(), observed };
+    // A removal takes the member from etcd before it takes the node from the plan.
+    let undoes_removal = |step: &EtcdMembershipStep| matches!(step, EtcdMembershipStep::Add { node, .. } if state.is_acting(node, &SlotOperation::Remove));
     planner
         .record_change()
         .or_else(|| planner.update())
         .or_else(|| planner.remove())
         .or_else(|| planner.promote())
-        .or_else(|| planner.add())
+        .or_else(|| planner.add().filter(|step| !undoes_removal(step)))
 }
 
 struct Planner<'a> {
