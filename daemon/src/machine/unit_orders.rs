@@ -4,7 +4,20 @@
 use std::collections::BTreeMap;
 
 use muster_init::units::UnitName;
+use muster_messages::operator::ControlUnitRequest;
+use muster_messages::operator::control_unit_request::Action;
+use muster_state::rollout::SlotOperation;
 use tokio::sync::watch;
+
+/// Returns the disruption that an operator orders; `None` for a start.
+pub(crate) fn disruption_of(request: &ControlUnitRequest) -> Option<SlotOperation> {
+    let unit = request.unit.clone();
+    match request.action() {
+        Action::Stop => Some(SlotOperation::Stop { unit }),
+        Action::Restart => Some(SlotOperation::Restart { unit }),
+        Action::Start | Action::Unspecified => None,
+    }
+}
 
 /// Order about one unit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

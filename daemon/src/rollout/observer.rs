@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use muster_gossip::{LivenessState, LivenessView};
+use muster_init::units::etcd::client::MemberClient;
 use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
 use muster_services::node::node_client::NodeClient;
@@ -70,6 +71,11 @@ impl RolloutObserver {
     #[must_use]
     pub fn with_history(self) -> Self {
         Self { ready: Some(BTreeMap::new()), ..self }
+    }
+
+    /// Returns another observer of the same nodes.
+    pub(super) fn without_history(&self) -> Self {
+        Self::new(&self.group, &self.endpoint, &self.own)
     }
 
     pub const fn group(&self) -> &RaftGroup {
@@ -170,10 +176,35 @@ impl RolloutObserver {
 
     /// Checks that a worker answers, which is all that the gate needs of it.
     pub async fn check_worker(&self, state: &ClusterState, node: NodeId) -> Result<(), Status> {
-        match timeout(NODE_TIMEOUT, self.check_health(node, CheckHealthRequest::default())).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(Status::unavailable(format!("{} does not answer", state.name_or_id(&node)))),
-        }
+        let silent = || Status::unavailable(format!("{} does not answer", state.name_or_id(&node)));
+        self.plain_health(node).await.map(drop).ok_or_else(silent)
+    }
+
+    /// Returns true if the node answers, and waits for nothing.
+    pub(super) async fn is_ready(&self, node: NodeId) -> bool {
+        self.plain_health(node).await.is_some_and(|health| health.waiting_for.is_empty())
+    }
+
+    /// Returns true if another control-plane node shows its [flag](super::call_flag).
+    pub(crate) async fn sees_call_flag(&self, state: &ClusterState) -> bool {
+        let mut others = state.control_plane_ids();
+        others.remove(&self.group.me());
+        let answers = join_all(others.into_iter().map(|node| self.plain_health(node))).await;
+        answers.iter().flatten().any(|health| health.is_preparing)
+    }
+
+    /// Returns a client for the etcd of a node, if it runs one.
+    pub(super) fn etcd_member(
+        &mut self,
+        state: &ClusterState,
+        node: &NodeId,
+    ) -> Option<MemberClient> {
+        self.etcd.member(state, node, clock::now()).ok()
+    }
+
+    async fn plain_health(&self, node: NodeId) -> Option<CheckHealthReply> {
+        let asked = self.check_health(node, CheckHealthRequest::default());
+        timeout(NODE_TIMEOUT, asked).await.ok()?.ok()
     }
 
     async fn check_health(

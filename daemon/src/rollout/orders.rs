@@ -6,8 +6,8 @@ use muster_messages::node::DisruptRequest;
 use muster_messages::node::disrupt_request::{Action, Drain, Reboot, Rotate, Stage};
 use muster_state::ClusterState;
 use muster_state::rollout::{
-    Disruption, DrainPolicy, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode,
-    RolloutOptions, RolloutPhase,
+    Disruption, DrainPolicy, DrainState, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout,
+    RolloutNode, RolloutOptions, RolloutPhase,
 };
 use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
@@ -85,34 +85,6 @@ pub(crate) fn for_holder(
         ..order(state, rollout, found, drain)
     };
     Some(HolderOrder { request, undrained, cancellation })
-}
-
-/// The state of a node between the grant of the slot and its disruption.
-#[derive(Debug, Clone, Copy)]
-struct DrainState {
-    is_drained: bool,
-    /// `None` if it is unknown.
-    is_gate_open: Option<bool>,
-    is_aborted: bool,
-    /// Time since the grant.
-    elapsed: Duration,
-}
-
-impl DrainState {
-    /// Decides whether the node goes on, waits or gives up.
-    fn decide(self, options: &RolloutOptions) -> Drain {
-        let deadline = options.deadline.as_duration();
-        let policy = (self.elapsed > deadline / 2).then_some(options.drain_policy);
-        let is_forced = policy == Some(DrainPolicy::Force) && !self.is_aborted;
-        match (self.is_drained || is_forced, self.is_gate_open) {
-            (true, Some(true)) => Drain::Done,
-            (false, _) if policy == Some(DrainPolicy::Skip) => Drain::Cancelled,
-            (false, _) | (true, Some(false)) if self.is_aborted || self.elapsed > deadline => {
-                Drain::Cancelled
-            }
-            _ => Drain::Unspecified,
-        }
-    }
 }
 
 fn order(

@@ -8,13 +8,14 @@ use muster_kubernetes::api::{KubernetesApiClient, drain};
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::node::{RequestSlotReply, RequestSlotRequest};
 use muster_services::node::node_client::NodeClient;
-use muster_state::command::StartRollout;
+use muster_state::command::{SlotChange, StartRollout};
+use muster_state::feature_level::SLOT_HOLDS;
 use muster_state::rollout::{
-    Disruption, Rollout, RolloutOptions, is_slot_kept_for_operator, kubelet_obstacles,
-    obstacles_of_holder,
+    Disruption, NodeProgress, Rollout, RolloutOptions, is_slot_kept_for_operator,
+    kubelet_obstacles, obstacles_of_holder,
 };
 use muster_state::{AuditActor, ClusterState, Command};
-use muster_types::{DurationMillis, NodeId};
+use muster_types::{DurationMillis, NodeId, UnixMillis};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -28,8 +29,12 @@ use crate::rollout::observer::RolloutObserver;
 /// Time for which the node must be ready again before it gives the slot back.
 const SETTLE: DurationMillis = DurationMillis::from_millis(10_000);
 
-/// Time for a machine to restart, with the installation of its update. Then the rollout pauses.
+/// Time for a machine to restart, with the installation of its update. Then the rollout pauses, or ends if the
+/// updater has no permission to reboot yet.
 const DEADLINE: DurationMillis = DurationMillis::from_millis(30 * 60 * 1000);
+
+/// Time after such an end in which the node takes pods, and others get the slot. Zincati asks every five minutes.
+const RETRY_DELAY: Duration = Duration::from_mins(10);
 
 /// Time for kubelet to be ready again. Then the rollout pauses.
 const KUBELET_DEADLINE: DurationMillis = DurationMillis::from_millis(5 * 60 * 1000);
@@ -114,7 +119,7 @@ async fn restart_kubelet(
         AuditActor::Node(node),
     );
     // Many nodes may ask during a long rollout. Their requests stay out of the log.
-    if let Err(refusal) = state.planned_rollout(&start) {
+    if let Err(refusal) = state.check_start_at(&start, group.deadline_time()) {
         return Ok(Some(refusal.message));
     }
     if is_slot_kept_for_operator(&state, group.deadline_time()) {
@@ -154,6 +159,11 @@ async fn request_slot(
             vec![node],
             AuditActor::Node(node),
         );
+        let now = group.deadline_time();
+        let refusal = state.check_start_at(&start, now).err().map(|refusal| refusal.message);
+        if let Some(reason) = refusal.or_else(|| recent_failure(&state, &node, now)) {
+            return Ok(RequestSlotReply { is_held: false, reason });
+        }
         let proposed = group.propose(Command::StartRollout(Box::new(start))).await;
         if let Err(refusal) = proposed.map_err(|error| unavailable(&error))?.into_result() {
             return Ok(RequestSlotReply { is_held: false, reason: refusal.message });
@@ -163,14 +173,43 @@ async fn request_slot(
     let granted = changes.wait_for(|state| holds_slot(state, &node));
     let limit = if node == group.me() { OWN_GRANT_TIMEOUT } else { GRANT_TIMEOUT };
     if timeout(limit, granted).await.is_ok_and(|state| state.is_ok()) {
+        // The permission is for the turn in which the node was found drained.
+        let turn = group.state();
         let reason = match undrained(group, &own.status.status, &node).await? {
             None if is_held => closed_gate(group, own, node).await?,
             reason => reason,
         };
+        let reason = if reason.is_some() { reason } else { permit(group, &turn, node).await? };
         return Ok(verdict(&group.state(), &node, reason));
     }
     let reason = "the cluster needs this node now; see `musterctl rollout status`".to_owned();
     Ok(RequestSlotReply { is_held: false, reason })
+}
+
+/// Returns the reason why the node must wait after a drain that has lasted until its deadline.
+fn recent_failure(state: &ClusterState, node: &NodeId, now: UnixMillis) -> Option<String> {
+    let last =
+        state.rollouts().rfind(|rollout| rollout.disruption == Disruption::RestartMachine)?;
+    let found = last.nodes.iter().find(|found| found.node == *node)?;
+    let NodeProgress::Failed { reason } = &found.progress else { return None };
+    let was_late = found.since.saturating_duration_since(last.created_at) >= DEADLINE.as_duration();
+    let left = RETRY_DELAY.checked_sub(now.abs_diff(found.since)).filter(|_| was_late)?;
+    Some(format!("{reason}; this node may try again in {} s", left.as_secs()))
+}
+
+/// Commits the permission to reboot, after which no deadline frees the slot. Returns the reason of a refusal.
+async fn permit(
+    group: &RaftGroup,
+    state: &ClusterState,
+    node: NodeId,
+) -> Result<Option<String>, Status> {
+    if state.feature_level() < SLOT_HOLDS {
+        return Ok(None);
+    }
+    let rollout = own_rollout(state, &node).map(|rollout| rollout.id).unwrap_or_default();
+    let command = Command::ChangeSlot(SlotChange::PermitReboot { rollout, node });
+    let outcome = group.propose(command).await.map_err(|error| unavailable(&error))?;
+    Ok(outcome.into_result().err().map(|refusal| refusal.message))
 }
 
 /// Lets the node go down unless there is an obstacle. An abort may have taken the slot during the drain.

@@ -18,6 +18,7 @@ use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 
 use super::command::RemoveMember;
+use super::feature_level::SLOT_HOLDS;
 use super::rollout::RolloutPhase;
 use super::{
     ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, PowerAction,
@@ -130,7 +131,10 @@ fn check_etcd(
     if state.is_removed(&remove.node) {
         return Ok(None);
     }
-    let mut etcd = EtcdQuorum::without(&remove.node, state, |node| evidence.etcd_answers(node));
+    let answers = |node: &NodeId| {
+        evidence.etcd_answers(node) && (*node == remove.node || !state.is_etcd_held(node))
+    };
+    let mut etcd = EtcdQuorum::without(&remove.node, state, answers);
     let has_data = || state.etcd().voters().all().any(|voter| voter == (remove.node, true));
     // The member of a silent node is not removed first, so it still counts.
     if etcd == EtcdQuorum::Holds
@@ -173,7 +177,7 @@ impl ClusterState {
         let (node, name) = (remove.node, self.check_membership(remove)?);
         if self.members.get(&node).is_some() {
             // Only the leader knows which nodes answer, and all replicas must decide alike.
-            let etcd = EtcdQuorum::without(&node, self, |_| true);
+            let etcd = EtcdQuorum::without(&node, self, |it| *it == node || !self.is_etcd_held(it));
             if let Some(refusal) = etcd.refusal(self, &name).filter(|_| !remove.force) {
                 return Err(refusal);
             }
@@ -226,6 +230,11 @@ impl ClusterState {
             ));
         }
         self.check_slot(&remove.node)?;
+        // The cluster decides a removal only for a reset. A forced abort may have taken its slot since.
+        let is_reset = remove.by == AuditActor::Cluster && remove.decided_index.is_some();
+        if is_reset && self.feature_level() >= SLOT_HOLDS {
+            self.check_reset_runs(&remove.node)?;
+        }
         Ok(member.name.clone())
     }
 }

@@ -22,6 +22,9 @@ const ETCD: &str = "etcd";
 /// Time limit to learn a loss that is confirmed already. A node waits 3 s for a member that hangs.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Default time limit of a call about several nodes. Those of the control plane wait for each other.
+const TURNS_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// Start a stopped unit
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl service start etcd -n cp-2")]
@@ -85,6 +88,7 @@ impl Stop {
     pub(super) async fn run(
         self,
         api: &mut ApiClient,
+        limit: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let what = "stop the unit";
@@ -102,7 +106,9 @@ impl Stop {
             && let Some(loss) = confirmed_loss(api, what).await
         {
             print_notice(&loss.to_string());
+            stated = Some(loss);
         }
+        allow_turns(api, limit, what).await?;
         control(api, out, what, (self.unit, Action::Stop), stated).await
     }
 }
@@ -111,6 +117,7 @@ impl Restart {
     pub(super) async fn run(
         self,
         api: &mut ApiClient,
+        limit: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let what = "restart the unit";
@@ -130,8 +137,21 @@ impl Restart {
             }
             None => {}
         }
-        control(api, out, what, (self.unit, Action::Restart), loss.filter(|_| !self.yes)).await
+        allow_turns(api, limit, what).await?;
+        control(api, out, what, (self.unit, Action::Restart), loss).await
     }
+}
+
+/// Gives several nodes the time to take turns, unless the operator has set a `limit`.
+async fn allow_turns(
+    api: &mut ApiClient,
+    limit: Option<Duration>,
+    what: &'static str,
+) -> Result<(), CommandFailure> {
+    if limit.is_none() && api.fix_selected_nodes(what).await?.len() > 1 {
+        api.set_timeout(TURNS_TIMEOUT);
+    }
+    Ok(())
 }
 
 /// Returns the loss that `--yes` has confirmed; `None` if it is not known in time. That does not prevent the action.

@@ -4,6 +4,8 @@ mod control;
 mod etcd_loss;
 mod view;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use muster_messages::operator::{ListUnitsReply, ListUnitsRequest};
 
@@ -66,14 +68,15 @@ impl ServiceCommand {
     pub(crate) async fn run(
         self,
         api: &mut ApiClient,
+        timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         match self {
             Self::List(services) => services.run(api, out).await,
             Self::Status(status) => status.run(api, out).await,
             Self::Start(start) => start.run(api, out).await,
-            Self::Stop(stop) => stop.run(api, out).await,
-            Self::Restart(restart) => restart.run(api, out).await,
+            Self::Stop(stop) => stop.run(api, timeout, out).await,
+            Self::Restart(restart) => restart.run(api, timeout, out).await,
         }
     }
 }

@@ -13,7 +13,7 @@ use muster_services::BoxStream;
 use muster_state::AuditAction;
 use muster_state::limits::MAX_ROLLOUT_TIME;
 use muster_types::{NodeId, NodeName};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::Status;
 
 use super::OperatorContext;
@@ -30,6 +30,9 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// Interval between two passes of a drain.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time after the deadline of a drain in which its last pass must end.
+const LAST_PASS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pods that a reply names in each of its lists.
 const MAX_LISTED: usize = 20;
@@ -197,7 +200,16 @@ impl Drain {
             }
             sleep_until(self.deadline.min(Instant::now() + DRAIN_INTERVAL)).await;
         }
-        let PodsLeft { waiting, staying } = drain::pass(client, name, false).await.ok_or_else(|| {
+        let pass = timeout_at(self.deadline + LAST_PASS_TIMEOUT, drain::pass(client, name, false));
+        let left = pass.await.map_err(|_| {
+            Status::failed_precondition(format!(
+                "{name} is not drained after {:?}: the API of Kubernetes is too slow\n\
+                 it stays cordoned\n\
+                 try: `musterctl kubernetes status`, or `musterctl uncordon {name}`",
+                self.limit
+            ))
+        })?;
+        let PodsLeft { waiting, staying } = left.ok_or_else(|| {
             Status::failed_precondition(format!(
                 "{name} was uncordoned during the drain\ntry: `musterctl audit --action uncordon-node`"
             ))

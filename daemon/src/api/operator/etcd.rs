@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use muster_init::units::etcd::client::{
-    CallErrorKind, EtcdCallError, EtcdClient, MemberClient, MemberStatus, snapshot,
+    EtcdCallError, EtcdClient, MemberClient, MemberStatus, snapshot,
 };
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, CertificateProfile};
@@ -36,7 +36,7 @@ const DEFAULT_TTL: Duration = Duration::from_hours(1);
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the status of a node's etcd. Fails if another node has taken its address, and answers in its place.
-async fn own_status(
+pub(super) async fn own_status(
     state: &ClusterState,
     node: &NodeId,
     member: &MemberClient,
@@ -60,7 +60,11 @@ impl OperatorContext {
     }
 
     /// Returns a client for the etcd of one node.
-    fn etcd_of(&self, state: &ClusterState, node: &NodeId) -> Result<MemberClient, Status> {
+    pub(super) fn etcd_of(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+    ) -> Result<MemberClient, Status> {
         refuse_without_etcd(state, node)?;
         self.with_etcd(|clients| clients.member(state, node, clock::now()))
     }
@@ -236,32 +240,6 @@ impl OperatorContext {
         Ok(alarms::reply(&names, &alarms, &[]))
     }
 
-    pub(super) async fn etcd_defrag(
-        &self,
-        caller: &CallContext,
-        _: wire::EtcdDefragRequest,
-    ) -> Result<wire::EtcdDefragReply, Status> {
-        let (node, member, before) = self.defrag_target(caller).await.map_err(not_begun)?;
-        let action =
-            self.record_audit(caller, AuditAction::EtcdDefragment, &self.name(&node)).await?;
-        let result = member.defragment().await;
-        action.finish(result.map_err(|e| defrag_status(e.kind, call_status(&e)))).await?;
-        let after = member.status().await.map_err(|e| call_status(&e))?.db_size;
-        Ok(wire::EtcdDefragReply { size_before: before, size_after: after })
-    }
-
-    /// Returns the node to defragment, a client for its etcd, and the size of its database.
-    async fn defrag_target(
-        &self,
-        caller: &CallContext,
-    ) -> Result<(NodeId, MemberClient, u64), Status> {
-        let node = self.target(caller)?;
-        let state = self.group.state();
-        let member = self.etcd_of(&state, &node)?;
-        let before = own_status(&state, &node, &member).await?.db_size;
-        Ok((node, member, before))
-    }
-
     pub(super) async fn etcd_forfeit_leadership(
         &self,
         caller: &CallContext,
@@ -394,19 +372,11 @@ fn names(listed: &[EtcdMember]) -> BTreeMap<EtcdMemberId, String> {
 }
 
 /// Converts an error of etcd to a gRPC error.
-fn call_status(error: &EtcdCallError) -> Status {
+pub(super) fn call_status(error: &EtcdCallError) -> Status {
     if error.is_transient() {
         Status::unavailable(error.to_string())
     } else {
         Status::failed_precondition(error.to_string())
-    }
-}
-
-/// Returns the status of a failed defragmentation. A learner rejects the call, so nothing has begun.
-fn defrag_status(kind: CallErrorKind, status: Status) -> Status {
-    match kind {
-        CallErrorKind::NotSupportedByLearner => not_begun(status),
-        _ => status,
     }
 }
 
@@ -444,18 +414,6 @@ mod tests {
             token: "foundingaa".parse().unwrap(),
             verified_by: node_id(&key(1)),
         })
-    }
-
-    /// Regression: `musterctl` said that a learner may have been defragmented.
-    #[test]
-    fn a_defragmentation_that_a_learner_rejects_has_certainly_not_begun() {
-        let is_certain = |kind| {
-            let status = defrag_status(kind, Status::unavailable("etcd"));
-            status.metadata().contains_key(muster_types::wire::NOT_BEGUN_METADATA)
-        };
-        assert!(is_certain(CallErrorKind::NotSupportedByLearner));
-        assert!(!is_certain(CallErrorKind::Unreachable), "the connection may have broken later");
-        assert!(!is_certain(CallErrorKind::Deadline));
     }
 
     #[test]

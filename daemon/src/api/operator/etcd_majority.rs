@@ -10,7 +10,6 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::not_begun;
-use super::overlapping_calls::{EarlierCalls, etcd_subject};
 use crate::raft::grpc_status::unavailable;
 
 /// Time limit for a member of etcd to answer.
@@ -22,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl OperatorContext {
     /// Refuses the call about `node` unless etcd keeps a majority without it and the nodes that are `stopping`. The
-    /// call must be in the audit log. Checks nothing if `stopping` is empty.
+    /// call must hold the disruption slot. Checks nothing if `stopping` is empty.
     pub(super) async fn check_etcd_majority(
         &self,
         node: &NodeId,
@@ -35,7 +34,7 @@ impl OperatorContext {
         while let Some(loss) = self.etcd_loss(node, stopping).await? {
             if Instant::now() >= deadline {
                 return Err(Status::failed_precondition(format!(
-                    "{loss}; see `musterctl etcd status`, then repeat the command, or accept an outage with --yes"
+                    "{loss}; see `musterctl etcd status`, then repeat the command, which states the loss anew"
                 )));
             }
             sleep(CHECK_INTERVAL).await;
@@ -49,10 +48,7 @@ impl OperatorContext {
         node: &NodeId,
         stopping: &[String],
     ) -> Result<Option<String>, Status> {
-        // The state comes first, so the answers are newer than the end of each call that it shows as over.
         let state = &self.before_change().await?;
-        let earlier =
-            EarlierCalls::before(state, &etcd_subject(&state.name_or_id(node)), state.index());
         let others = state.etcd().nodes().map(|(other, _)| other);
         let others = others.filter(|other| *other != node && !stopping.contains(&self.name(other)));
         let asked = join_all(others.map(|other| async move {
@@ -68,14 +64,12 @@ impl OperatorContext {
         );
         for (other, answers) in answers {
             let name = state.name_or_id(&other);
-            if earlier.stops(&name) {
-                reasons.push(format!("a stop or restart of the etcd of {name} has no result yet"));
-            } else if earlier.removes(&name) {
-                reasons.push(format!("{name} is being removed"));
-            } else if !evidence.answers(&other) {
+            if !evidence.answers(&other) {
                 reasons.push(format!("{name} does not answer"));
             } else if !answers {
                 reasons.push(format!("the etcd of {name} does not answer"));
+            } else if state.is_etcd_held(&other) {
+                reasons.push(format!("the etcd of {name} is not back from its disruption"));
             } else {
                 remaining.insert(other);
             }

@@ -7,6 +7,7 @@ use muster_init::units::etcd::client::CallErrorKind;
 use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
 use muster_state::command::RemoveMember;
+use muster_state::rollout::{HoldPhase, SlotClaim, SlotOperation};
 use muster_state::{
     AuditAction, AuditActor, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep,
     decide_removal, failure_tolerance,
@@ -18,7 +19,7 @@ use tonic::{Code, Status};
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
-use super::overlapping_calls::{EarlierCalls, removal_subject};
+use super::slot::{SlotGuard, queue_deadline};
 use crate::process::clock;
 use crate::raft::grpc_status::unavailable;
 use crate::rollout::controller::MemberOperations;
@@ -43,13 +44,21 @@ impl OperatorContext {
         let state = self.before_change().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
         let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
-        let result = self.remove_for(caller, &state, &remove, &request.confirmed_loss).await;
+        let (operation, loss) = ((SlotOperation::Remove, request.force), &request.confirmed_loss);
+        let mut slot = Box::pin(self.take_slot(caller, node, operation)).await?;
+        let state = self.before_change().await?;
+        let mut result = self.remove_for(caller, &state, (&remove, loss), &mut slot).await;
+        let is_open = |error: &Status| error.code() == Code::Unavailable;
         // The leader refuses the commit if the node has got another member of etcd meanwhile.
-        if result.as_ref().is_err_and(|error| error.code() == Code::Unavailable)
+        if result.as_ref().is_err_and(is_open)
             && let Ok(now) = self.group.catch_up_within(CATCH_UP_TIMEOUT).await
             && now.etcd().node(&node).is_some_and(|plan| plan.since_index > state.index())
         {
-            return self.remove_for(caller, &now, &remove, &request.confirmed_loss).await;
+            result = self.remove_for(caller, &now, (&remove, loss), &mut slot).await;
+        }
+        // Otherwise the commit may still follow.
+        if !result.as_ref().is_err_and(is_open) {
+            slot.leave(HoldPhase::Away).await;
         }
         result
     }
@@ -59,33 +68,25 @@ impl OperatorContext {
         &self,
         caller: &CallContext,
         state: &ClusterState,
-        remove: &RemoveMember,
-        confirmed_loss: &str,
+        (remove, confirmed_loss): (&RemoveMember, &str),
+        slot: &mut SlotGuard,
     ) -> Result<wire::RemoveNodeReply, Status> {
-        let mut evidence = self.removal_evidence(state, &remove.node).await?;
-        let decide = |evidence: &QuorumEvidence| {
-            let plan = decide_removal(state, evidence, remove).map_err(refusal_status)?;
-            check_loss(&plan, confirmed_loss).map(|()| plan)
-        };
-        let plan = decide(&evidence)?;
-        let mut steps = plan.steps.iter();
+        let evidence = self.removal_evidence(state, &remove.node).await?;
+        let plan = decide_removal(state, &evidence, remove).map_err(refusal_status)?;
+        check_loss(&plan, confirmed_loss)?;
+        let changes_etcd =
+            plan.steps.iter().any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. }));
+        let subject = format!("node {}", plan.name);
+        let removal = Box::pin(async {
+            slot.begin().await?;
+            self.perform_removal(state, remove, plan).await
+        });
         // Only the last step has an audit entry of its own, and the call may end before it.
-        let name = if steps.any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. })) {
-            let subject = removal_subject(plan.name.as_str());
+        let name = if changes_etcd {
             let action = self.record_audit(caller, AuditAction::RemoveNode, &subject).await?;
-            let removal = async {
-                let now = self.before_change().await?;
-                let earlier = EarlierCalls::before(&now, &subject, state.index());
-                let others = state.members().filter(|member| member.id != remove.node);
-                let stopped = others.filter(|member| {
-                    member.is_control_plane() && earlier.stops(member.name.as_str())
-                });
-                evidence.etcd_silent.extend(stopped.map(|member| member.id));
-                self.perform_removal(state, remove, decide(&evidence)?).await
-            };
             action.finish_if_failed(removal.await).await?
         } else {
-            self.perform_removal(state, remove, plan).await?
+            removal.await?
         };
         Ok(wire::RemoveNodeReply { name: name.to_string(), id: remove.node.to_string() })
     }
@@ -136,6 +137,9 @@ impl OperatorContext {
         let state = self.current().await?;
         let node = state.find_for_removal(&request.node).map_err(refusal_status)?;
         let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
+        let operation = &SlotOperation::Remove;
+        let claim = SlotClaim::Call { node, operation, accepts_outage: request.force };
+        let state = self.wait_for_slot(claim, queue_deadline(caller)).await?;
         let evidence = self.removal_evidence(&state, &node).await?;
         let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
         let members = muster_state::view::members(&state, &self.seen(None)).members;

@@ -5,8 +5,10 @@ use std::time::Duration;
 use muster_init::units::etcd;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_state::command::{RolloutStep, StartRollout, StepRollout};
-use muster_state::rollout::{Disruption, RolloutOptions, SettleTime, obstacles};
+use muster_state::command::{
+    ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout,
+};
+use muster_state::rollout::{Disruption, HoldPhase, RolloutOptions, SettleTime, obstacles};
 use muster_state::{AuditAction, AuditActor, Command};
 use muster_types::{DurationMillis, LogIndex, NodeId};
 use tokio::time::{Instant, timeout_at};
@@ -14,7 +16,8 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::audit::subject_on;
-use super::context::{CallContext, not_begun, refusal_status};
+use super::context::{CallContext, not_begun};
+use crate::machine::unit_orders::disruption_of;
 use crate::raft::grpc_status::unavailable;
 
 /// Time limit for a node to do what was ordered: longer than it waits itself.
@@ -42,9 +45,6 @@ impl OperatorContext {
             Action::Stop => AuditAction::StopUnit,
             Action::Restart => AuditAction::RestartUnit,
         };
-        if action != AuditAction::StartUnit {
-            self.group.state().check_slot(&node).map_err(refusal_status).map_err(not_begun)?;
-        }
         let subject = subject_on(&request.unit, &self.name(&node));
         let action = self.record_audit(caller, action, &subject).await?;
         action.finish(Box::pin(self.control(caller, node, &request)).await).await
@@ -56,34 +56,67 @@ impl OperatorContext {
         node: NodeId,
         request: &wire::ControlUnitRequest,
     ) -> Result<wire::ControlUnitReply, Status> {
+        let order = || {
+            let call = (OperatorMethod::ControlUnit, request);
+            self.call_node_within::<_, wire::ControlUnitReply>(
+                ACTION_TIMEOUT,
+                &caller.key,
+                node,
+                call,
+            )
+        };
+        let operation =
+            disruption_of(request).filter(|_| self.group.state().is_control_plane(&node));
+        let Some(operation) = operation else { return order().await };
+        // Neither a silent node nor a wrong name takes the slot. The node words the refusal of the name.
+        let before = self.unit(caller, &request.unit).await.map_err(not_begun)?;
+        let Some(before) = before.filter(|unit| unit.name != "musterd") else {
+            return order().await;
+        };
+        let (stopping, restarts) =
+            (&request.keep_majority_without, request.action() == Action::Restart);
         let deadline = Instant::now() + RESTART_TIMEOUT;
-        let check_majority = || self.check_etcd_majority(&node, &request.keep_majority_without);
-        check_majority().await?;
-        if request.action() == Action::Restart && request.unit == etcd::NAME.as_str() {
-            if let Some(rollout) = self.restart_in_slot(node).await? {
-                let mut states = self.group.watch_state();
-                let is_over = states.wait_for(|state| !state.holds_slot(&node, rollout));
-                timeout_at(deadline, is_over).await.ok(); // the reply shows the unit's phase
-                let units = self.list_units(caller, wire::ListUnitsRequest {}).await?.units;
-                let unit = units.into_iter().find(|unit| unit.name == request.unit);
-                return Ok(wire::ControlUnitReply { unit });
-            }
-            // A member that has failed since the first check may be the reason for the repair.
-            check_majority().await?;
+        if restarts
+            && operation.affects_etcd()
+            && let Some(rollout) = self.restart_in_slot(node, stopping).await?
+        {
+            let mut states = self.group.watch_state();
+            let is_over = states.wait_for(|state| !state.holds_slot(&node, rollout));
+            timeout_at(deadline, is_over).await.ok(); // the reply shows the unit's phase
+            return Ok(wire::ControlUnitReply { unit: self.unit(caller, &request.unit).await? });
         }
-        if request.action() != Action::Start {
-            // Another node may have got the slot since the call began.
-            self.current().await?.check_slot(&node).map_err(refusal_status).map_err(not_begun)?;
+        let accepts_outage = operation.affects_etcd() && stopping.is_empty();
+        let mut slot = self.take_slot(caller, node, (operation, accepts_outage)).await?;
+        self.check_etcd_majority(&node, stopping).await?;
+        // Another call may have replaced the process while this one waited.
+        let before = self.unit(caller, &request.unit).await.map_err(not_begun)?.unwrap_or(before);
+        slot.begin().await?;
+        let reply = order().await?;
+        // While the former process runs, its answers would count as the unit's return.
+        if reply
+            .unit
+            .as_ref()
+            .is_some_and(|unit| unit.pid == 0 || restarts && unit.pid != before.pid)
+        {
+            slot.leave(if restarts { HoldPhase::Returning } else { HoldPhase::Away }).await;
         }
-        let call = (OperatorMethod::ControlUnit, request);
-        self.call_node_within(ACTION_TIMEOUT, &caller.key, node, call).await
+        Ok(reply)
     }
 
-    /// Makes the restart of etcd a rollout, so that two operators cannot restart two members. Returns its id.
+    async fn unit(&self, caller: &CallContext, name: &str) -> Result<Option<wire::Unit>, Status> {
+        let units = self.list_units(caller, wire::ListUnitsRequest {}).await?.units;
+        Ok(units.into_iter().find(|unit| unit.name == name))
+    }
+
+    /// Makes the restart of etcd a rollout, with its gates and its time to settle. Returns its id.
     ///
     /// Returns `None` if the control plane is not healthy, or has a rollout. Then the restart is a repair: it must not
-    /// wait for the slot. `musterctl` has asked if it costs the majority.
-    async fn restart_in_slot(&self, node: NodeId) -> Result<Option<LogIndex>, Status> {
+    /// wait for the gate. `musterctl` has asked if it costs the majority.
+    async fn restart_in_slot(
+        &self,
+        node: NodeId,
+        stopping: &[String],
+    ) -> Result<Option<LogIndex>, Status> {
         let state = self.group.state();
         let control_plane = state.control_plane_ids();
         let allow_outage = control_plane.len() < 3;
@@ -106,14 +139,22 @@ impl OperatorContext {
         let gate = obstacles(&state, &observed, &node, (SettleTime(Duration::ZERO), allow_outage));
         let health = observed.nodes.get(&node).filter(|health| health.waiting_for.is_none());
         let Some(health) = health.filter(|_| gate.is_empty()) else { return Ok(None) };
+        self.check_etcd_majority(&node, stopping).await?;
         self.propose(start).await?;
         let state = self.current().await?;
         let rollout = state.rollouts().find(|rollout| rollout.nonce == nonce);
         let rollout = rollout.map(|rollout| rollout.id).unwrap_or_default();
-        // The leader would grant it too, after a snapshot of etcd. A refusal means that it was faster.
+        // The leader would grant it too, after a snapshot of etcd.
         let step = RolloutStep::Grant { node, instance: health.instance };
         let granted = self.group.propose(Command::StepRollout(StepRollout { rollout, step })).await;
         granted.map_err(|error| unavailable(&error))?;
+        let state = self.current().await?;
+        if state.rollout().is_some_and(|it| it.id == rollout) && !state.holds_slot(&node, rollout) {
+            // Another call has taken the slot since the gate. The restart must not follow at an unknown time.
+            let (action, by) = (RolloutAction::Abort { force: false }, AuditActor::Cluster);
+            self.propose(Command::ControlRollout(ControlRollout { rollout, action, by })).await?;
+            return Ok(self.current().await?.holds_slot(&node, rollout).then_some(rollout));
+        }
         Ok(Some(rollout))
     }
 }

@@ -20,6 +20,7 @@ use tracing::{debug, info};
 
 use self::safeguards::Safeguards;
 use crate::raft::{GroupError, RaftGroup};
+use crate::rollout::holds;
 use crate::rollout::observer::{RolloutObserver, relevant};
 
 /// Interval between two observations.
@@ -43,6 +44,15 @@ pub async fn run(
     operators: Arc<impl MemberOperations>,
     observer: RolloutObserver,
     stop: CancellationToken,
+) {
+    let holds = stop.run_until_cancelled(Box::pin(holds::run(observer.without_history())));
+    tokio::join!(holds, Box::pin(run_rollouts(operators, observer, &stop)));
+}
+
+async fn run_rollouts(
+    operators: Arc<impl MemberOperations>,
+    observer: RolloutObserver,
+    stop: &CancellationToken,
 ) {
     let group = observer.group().clone();
     let mut observer = observer.with_history();

@@ -5,7 +5,7 @@ use muster_types::{LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::AuditActor;
-use crate::rollout::{Disruption, RolloutOptions};
+use crate::rollout::{Disruption, HoldPhase, RolloutOptions, SlotOperation};
 use crate::rotation::ReplacementKeys;
 
 /// Starts a rollout.
@@ -105,4 +105,36 @@ pub enum RolloutStep {
     Halt { reason: String },
     /// Every Secret of Kubernetes was written again, so none needs the old key of a rotation.
     Reencrypt,
+}
+
+/// A change of the disruption slot that is no step of the leader in a rollout. A repetition is harmless.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SlotChange {
+    Take(TakeSlot),
+    /// The call of this hold acts no more.
+    Advance {
+        nonce: u64,
+        phase: HoldPhase,
+    },
+    /// The unit of this hold works again, or was never disrupted.
+    Free {
+        nonce: u64,
+    },
+    /// The updater of the node that holds the slot may reboot from now on.
+    PermitReboot {
+        rollout: LogIndex,
+        node: NodeId,
+    },
+}
+
+/// Takes the slot for an operator's call about a control-plane node. The proposer has authorised that call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakeSlot {
+    /// A random number that identifies the hold.
+    pub nonce: u64,
+    pub node: NodeId,
+    pub operation: SlotOperation,
+    /// The operator has confirmed that etcd may lose its majority.
+    pub accepts_outage: bool,
+    pub by: AuditActor,
 }

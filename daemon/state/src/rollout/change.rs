@@ -1,19 +1,17 @@
-//! The effect of each command about rollouts. The rule that at most one control-plane node is
-//! disrupted is here.
+//! The effect of each command about rollouts.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_messages::OperatorMethod;
 use muster_types::text::sanitize_within;
-use muster_types::{FeatureLevel, LogIndex, NodeId, UnixMillis};
+use muster_types::{LogIndex, NodeId, UnixMillis};
 
 use super::{
     Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, PauseReason, Rollout, RolloutNode,
-    RolloutOptions, RolloutPhase, Rollouts,
+    RolloutOptions, RolloutPhase, Rollouts, SlotClaim,
 };
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
-use crate::feature_level::NEWER_ROLLOUTS;
 use crate::{
     ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, RefusalKind, limits,
 };
@@ -38,22 +36,14 @@ impl ClusterState {
         {
             self.begin_rotation(keys, new);
         }
-        self.rollouts.current = Some(Arc::new(planned));
+        let overtaken = self.rollouts.current.replace(Arc::new(planned));
+        self.rollouts.deferred.extend(overtaken);
         Ok(CommandOutcome::Done)
     }
 
     /// Returns the rollout that a command starts, without an id.
     pub fn planned_rollout(&self, start: &StartRollout) -> Result<Rollout, CommandRefusal> {
-        if let Some(rollout) = self.rollout() {
-            return Err(refuse(
-                RefusalKind::Conflict,
-                format!(
-                    "rollout {} by {} is not over; see `musterctl rollout status`, or end it with \
-                     `musterctl rollout abort`",
-                    rollout.id, rollout.created_by
-                ),
-            ));
-        }
+        self.check_deferral(start)?;
         self.check_start(start)?;
         if matches!(start.disruption, Disruption::Reset { .. }) {
             self.check_reset(&start.nodes)?;
@@ -191,8 +181,24 @@ impl ClusterState {
     ) -> Result<CommandOutcome, CommandRefusal> {
         if let RolloutStep::Grant { node, .. } = &step.step {
             self.check_grant(node)?;
+            self.may_disrupt(SlotClaim::Rollout { node: *node })?;
         }
-        self.change_rollout(at, step.rollout, |rollout| rollout.step(at, &step.step))
+        self.check_drain_end(step)?;
+        let serves_updater = self.serves_updater();
+        let outcome = self.change_rollout(at, step.rollout, |rollout| {
+            rollout.step(at, &step.step)?;
+            // No person attends it, and a pause would hold back all other rollouts.
+            if serves_updater && matches!(step.step, RolloutStep::FreeSlot { failure: Some(_), .. })
+            {
+                rollout.phase = RolloutPhase::Aborted;
+            }
+            Ok(())
+        })?;
+        let is_granted = matches!(step.step, RolloutStep::Grant { .. });
+        if serves_updater && is_granted && outcome == CommandOutcome::Done {
+            self.rollouts.unpermitted = Some(step.rollout);
+        }
+        Ok(outcome)
     }
 
     /// Refuses the slot to a second control-plane node, and to more workers than the options allow.
@@ -212,8 +218,11 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Pauses the rollout that is running, if any.
+    /// Pauses the rollout that is running, if any, and the deferred ones.
     pub(crate) fn pause_rollout(&mut self, at: ApplyContext) {
+        for deferred in &mut self.rollouts.deferred {
+            Arc::make_mut(deferred).phase = RolloutPhase::Paused(PauseReason::ByOperator);
+        }
         let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };
         let paused = self.change_rollout(at, id, |one| one.control(at, &RolloutAction::Pause));
         paused.ok(); // it may be aborted
@@ -221,6 +230,7 @@ impl ClusterState {
 
     /// Frees the slot of a removed node.
     pub(crate) fn remove_from_rollout(&mut self, at: ApplyContext, node: &NodeId, is_reset: bool) {
+        self.rollouts.holds.retain(|hold| hold.node != *node);
         let Some(id) = self.rollout().map(|rollout| rollout.id) else { return };
         let removed = self.change_rollout(at, id, |rollout| {
             let found = rollout.node(node)?;
@@ -232,6 +242,18 @@ impl ClusterState {
         removed.ok(); // it may not be part of the rollout
     }
 
+    /// Continues the last deferred rollout if no other runs, without the nodes that were removed meanwhile.
+    fn continue_deferred(&mut self, at: ApplyContext) {
+        let Rollouts { current, deferred, .. } = &mut self.rollouts;
+        let Some(next) = deferred.pop_if(|_| current.is_none()) else { return };
+        *current = Some(Arc::clone(&next));
+        for RolloutNode { node, .. } in &next.nodes {
+            if self.member(node).is_none() {
+                self.remove_from_rollout(at, node, false);
+            }
+        }
+    }
+
     /// Changes the current rollout if it has this id, and ends it if it is over.
     fn change_rollout(
         &mut self,
@@ -241,9 +263,11 @@ impl ClusterState {
     ) -> Result<CommandOutcome, CommandRefusal> {
         let current = self.rollouts.current.as_ref().filter(|rollout| rollout.id == id);
         let current = current.ok_or_else(|| {
+            let is_deferred = self.deferred_rollouts().iter().any(|rollout| rollout.id == id);
+            let state = if is_deferred { "waits for a later one" } else { "is over" };
             refuse(
                 RefusalKind::Stale,
-                format!("rollout {id} is over; see `musterctl rollout list`"),
+                format!("rollout {id} {state}; see `musterctl rollout list`"),
             )
         })?;
         let mut changed = Rollout::clone(current);
@@ -256,44 +280,18 @@ impl ClusterState {
         let continues =
             changed.holds_next_phase() || changed.must_reencrypt() || changed.has_stages_left();
         if changed.is_over() && !continues {
-            self.rollouts.current = None;
+            (self.rollouts.current, self.rollouts.unpermitted) = (None, None);
             if changed.phase != RolloutPhase::Aborted {
                 changed.phase = RolloutPhase::Finished;
                 self.continue_rotation(at, &changed);
             }
             let level = self.feature_level();
             self.rollouts.end(changed, level);
+            self.continue_deferred(at);
         } else {
             self.rollouts.current = Some(Arc::new(changed));
         }
         Ok(CommandOutcome::Done)
-    }
-}
-
-impl Rollouts {
-    /// Adds a rollout to the ended ones, and drops the oldest beyond the limits.
-    fn end(&mut self, rollout: Rollout, level: FeatureLevel) {
-        // Each node has one a month. They would displace the upgrade that a rollback needs.
-        if rollout.disruption == Disruption::RestartKubelet {
-            return;
-        }
-        // So would the restarts by updaters. The last one is kept for `rollout status`, and does not count.
-        let is_extra = |ended: &Rollout| {
-            level >= NEWER_ROLLOUTS && ended.disruption == Disruption::RestartMachine
-        };
-        if is_extra(&rollout) {
-            self.ended.retain(|ended| !is_extra(ended));
-        }
-        self.ended.push_back(Arc::new(rollout));
-        let is_too_long = |ended: &VecDeque<Arc<Rollout>>| {
-            let counted = ended.iter().filter(|one| !is_extra(one));
-            let (count, nodes) =
-                counted.fold((0, 0), |(count, nodes), one| (count + 1, nodes + one.nodes.len()));
-            count > limits::MAX_ROLLOUTS || count > 1 && nodes > limits::MAX_ROLLOUT_NODES
-        };
-        while is_too_long(&self.ended) {
-            self.ended.pop_front();
-        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_messages::AuditAction;
 use muster_types::{NodeId, UnixMillis};
 
+use super::SlotClaim;
 use crate::etcd::EtcdMemberPhase;
 use crate::{ClusterState, QuorumEvidence};
 
@@ -101,6 +102,9 @@ pub fn obstacles(
     if let Some(holder) = state.disrupted_control_plane().filter(|holder| holder != node) {
         found.push(format!("{} is being disrupted", name(&holder)));
     }
+    let claim = SlotClaim::Rollout { node: *node };
+    let holds = state.slot_holds().iter().filter(|hold| claim.waits_for(hold));
+    found.extend(holds.map(|hold| state.describe_hold(hold)));
     found.extend(membership_changes(state, &observed.evidence));
     if !allow_outage {
         let raft = observed.evidence.raft_voters();

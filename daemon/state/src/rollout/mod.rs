@@ -1,19 +1,28 @@
 //! Rollouts: the same disruption of several nodes, such as a restart, one node after the other.
 //!
 //! A node that is disrupted holds the *disruption slot* from the grant until there is evidence that it
-//! works again. At most one control-plane node holds it: `change` checks that for every command. Time never
+//! works again. At most one control-plane node holds it: `slot` checks that for every command. Time never
 //! frees the slot. [`next_step`] decides what the leader does next, and [`obstacles`] whether a node may be
 //! disrupted now. No code here calls a node.
 
 mod audit;
 mod change;
+mod deferral;
+mod drain;
 mod gate;
+mod history;
 mod phases;
 #[cfg(test)]
 pub(crate) mod samples;
 #[cfg(test)]
 mod simulation;
+mod slot;
+#[cfg(test)]
+mod slot_simulation;
+#[cfg(test)]
+mod slot_tests;
 mod step;
+mod updater;
 mod upgrade;
 pub mod view;
 mod window;
@@ -27,16 +36,18 @@ use muster_types::kubernetes::UpgradeStage;
 use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
+pub use drain::DrainState;
 pub use gate::{
     DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
     kubelet_obstacles, obstacles, obstacles_of_holder,
 };
+pub use slot::{HOLD_TIMEOUT, HoldPhase, SlotClaim, SlotHold, SlotOperation};
 pub use step::{IS_OFF, RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
 
 use super::codec::is_default;
 use super::rotation::{RotatedKey, RotationPhase};
-use super::{ClusterState, CommandRefusal, PowerAction, RefusalKind};
+use super::{ClusterState, PowerAction};
 
 /// The action on each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,6 +312,14 @@ pub(super) struct Rollouts {
     current: Option<Arc<Rollout>>,
     /// Oldest first.
     ended: VecDeque<Arc<Rollout>>,
+    /// Those that the current one has overtaken, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    deferred: Vec<Arc<Rollout>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    holds: Vec<SlotHold>,
+    /// The current one, while its updater has the slot and no permission to reboot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unpermitted: Option<LogIndex>,
 }
 
 impl Rollouts {
@@ -315,19 +334,19 @@ impl Rollouts {
 
     /// True until the first one. Then the state is encoded as before feature level 2.
     pub(super) fn is_empty(&self) -> bool {
-        self.current.is_none() && self.ended.is_empty()
+        self.current.is_none() && self.ended.is_empty() && self.holds.is_empty()
     }
 }
 
 impl ClusterState {
-    /// The rollout that is not over; at most one.
+    /// The rollout that is neither over nor deferred; at most one.
     pub fn rollout(&self) -> Option<&Arc<Rollout>> {
         self.rollouts.current.as_ref()
     }
 
-    /// Every rollout that is kept, oldest first.
+    /// Every rollout that is kept: the ended ones, oldest first, and then the open ones.
     pub fn rollouts(&self) -> impl DoubleEndedIterator<Item = &Arc<Rollout>> {
-        self.rollouts.ended.iter().chain(&self.rollouts.current)
+        self.rollouts.ended.iter().chain(self.open_rollouts())
     }
 
     /// The control-plane node that holds the disruption slot.
@@ -358,40 +377,5 @@ impl ClusterState {
     pub fn holds_slot(&self, node: &NodeId, rollout: LogIndex) -> bool {
         let current = self.rollout().filter(|current| current.id == rollout);
         current.is_some_and(|current| current.disrupted().any(|holder| holder.node == *node))
-    }
-
-    /// Refuses a disruption of this control-plane node by other means while another one holds the slot, or
-    /// may get it at any moment.
-    pub fn check_slot(&self, node: &NodeId) -> Result<(), CommandRefusal> {
-        let Some(rollout) = self.rollout().filter(|_| self.is_control_plane(node)) else {
-            return Ok(());
-        };
-        if rollout.disrupted().any(|holder| holder.node == *node) {
-            return Ok(()); // No other node gets the slot meanwhile.
-        }
-        let waits = |found: &&RolloutNode| {
-            found.progress == NodeProgress::Waiting && rollout.phase == RolloutPhase::Running
-        };
-        let others = rollout.nodes.iter();
-        let mut others =
-            others.filter(|other| other.node != *node && self.is_control_plane(&other.node));
-        let reason = if let Some(holder) = others.clone().find(|other| other.is_disrupted()) {
-            format!("disrupts {} now", self.name_or_id(&holder.node))
-        } else if let Some(next) = others.find(waits) {
-            format!(
-                "may disrupt {} at any moment (`musterctl rollout pause`)",
-                self.name_or_id(&next.node)
-            )
-        } else {
-            return Ok(());
-        };
-        Err(CommandRefusal::new(
-            RefusalKind::NotNow,
-            format!(
-                "rollout {} {reason}, and only one control-plane node may be away at a time; see \
-                 `musterctl rollout status`",
-                rollout.id
-            ),
-        ))
     }
 }

@@ -4,11 +4,15 @@ use muster_release::Digest;
 use muster_types::kubernetes::UpgradeStage;
 use muster_types::{DurationMillis, LogIndex};
 
-use super::{Disruption, DrainPolicy, RolloutOptions};
-use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+use super::{
+    Disruption, DrainPolicy, HoldPhase, RolloutOptions, Rollouts, SlotHold, SlotOperation,
+};
+use crate::command::{
+    ControlRollout, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout, TakeSlot,
+};
 use crate::fixtures::{self, ADMIN, START, id};
 use crate::rotation::{RotatedKey, RotationPhase};
-use crate::{Command, PowerAction};
+use crate::{ClusterState, Command, PowerAction};
 
 /// A rollout of a unit's restart.
 fn start() -> StartRollout {
@@ -122,4 +126,44 @@ pub(crate) fn reencryption() -> [(&'static str, Command); 2] {
         ("start-rotation-of-secrets", Command::StartRollout(Box::new(start))),
         ("reencrypt", Command::StepRollout(step)),
     ]
+}
+
+/// The changes of the slot.
+pub(crate) fn slot_changes() -> [(&'static str, Command); 4] {
+    let (nonce, node, by) = (7, id(1), fixtures::by(ADMIN));
+    let operation = SlotOperation::Stop { unit: "etcd".to_owned() };
+    [
+        (
+            "take-slot",
+            SlotChange::Take(TakeSlot { nonce, node, operation, accepts_outage: true, by }),
+        ),
+        ("advance-hold", SlotChange::Advance { nonce, phase: HoldPhase::Away }),
+        ("free-hold", SlotChange::Free { nonce }),
+        ("permit-reboot", SlotChange::PermitReboot { rollout: LogIndex(9), node }),
+    ]
+    .map(|(name, change)| (name, Command::ChangeSlot(change)))
+}
+
+/// The fields of feature level 5, with the rollout of `state` as a deferred one.
+pub(crate) fn with_holds(state: &ClusterState) -> Rollouts {
+    let holds = [
+        (SlotOperation::Defragment, HoldPhase::Acting),
+        (SlotOperation::Restart { unit: "kubelet".to_owned() }, HoldPhase::Returning),
+        (SlotOperation::Remove, HoldPhase::Away),
+    ]
+    .map(|(operation, phase)| SlotHold {
+        nonce: 7,
+        node: id(1),
+        operation,
+        phase,
+        since: START,
+        by: "admin".to_owned(),
+    });
+    let deferred = state.rollout().into_iter().cloned().collect();
+    Rollouts {
+        deferred,
+        holds: holds.into(),
+        unpermitted: Some(LogIndex(9)),
+        ..Rollouts::default()
+    }
 }

@@ -37,6 +37,10 @@ pub fn next_step(
 ) -> RolloutDecision {
     let (settle, deadline) =
         (SettleTime(rollout.options.settle.as_duration()), rollout.options.deadline);
+    let waiting_for = |node: &NodeId| observed.nodes.get(node)?.waiting_for.clone();
+    if let Some(step) = state.updater_drain_end(rollout, waiting_for, now) {
+        return RolloutDecision::Propose(step);
+    }
     let mut waits = Vec::new();
     for node in rollout.disrupted() {
         let health = observed.nodes.get(&node.node);

@@ -1,0 +1,232 @@
+//! The disruption slot for the duration of an operator's call: a stop, a restart, a defragmentation or a removal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_state::command::{SlotChange, TakeSlot};
+use muster_state::feature_level::SLOT_HOLDS;
+use muster_state::rollout::{HOLD_TIMEOUT, HoldPhase, SlotClaim, SlotOperation};
+use muster_state::{ClusterState, Command, CommandRefusal};
+use muster_types::NodeId;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::{CallContext, not_begun, refusal_status};
+use crate::raft::RaftGroup;
+use crate::raft::grpc_status::unavailable;
+use crate::rollout::holds;
+use crate::rollout::observer::RolloutObserver;
+
+/// Time for which a call waits for earlier ones. It leaves half of the caller's time for its own work.
+const QUEUE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Time for which it waits for a unit that is away. That may have been started a moment ago.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Mean interval between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time in which etcd stops. The calls that an older `musterd` takes raise no flag, and show only in their effect.
+const OLDER_CALL_TIME: Duration = Duration::from_secs(3);
+
+/// Time for which a reply waits for the change of its hold. That may also follow.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The slot of one call. Dropped before [`Self::begin`], it is freed. Dropped later, the call's effect is unknown, and
+/// the slot stays taken until the leader has evidence.
+#[must_use]
+pub(super) struct SlotGuard {
+    group: RaftGroup,
+    /// `None` for a worker, which needs no slot.
+    lock: Option<Lock>,
+    has_begun: bool,
+}
+
+enum Lock {
+    Hold { nonce: u64 },
+    Flag(OwnedSemaphorePermit),
+}
+
+impl SlotGuard {
+    /// Checks that the call still has the slot. The disruption must follow at once.
+    pub(super) async fn begin(&mut self) -> Result<(), Status> {
+        if let Some(Lock::Hold { nonce }) = self.lock {
+            let state = self.group.catch_up().await.map_err(|e| not_begun(unavailable(&e)))?;
+            let mut holds = state.slot_holds().iter();
+            if !holds.any(|hold| hold.nonce == nonce && hold.phase == HoldPhase::Acting) {
+                let message = "the call has lost the disruption slot; repeat the command";
+                return Err(not_begun(Status::unavailable(message)));
+            }
+        }
+        self.has_begun = true;
+        Ok(())
+    }
+
+    /// Ends the call. If it has begun, the unit keeps the slot until it works.
+    pub(super) async fn leave(self, phase: HoldPhase) {
+        if !self.has_begun {
+            return self.free().await;
+        }
+        self.end(|nonce| SlotChange::Advance { nonce, phase }).await;
+    }
+
+    /// Ends a call that leaves nothing disrupted.
+    pub(super) async fn free(self) {
+        self.end(|nonce| SlotChange::Free { nonce }).await;
+    }
+
+    async fn end(mut self, change: impl FnOnce(u64) -> SlotChange) {
+        // A removal ends its own hold, and this node may be the removed one.
+        if let Some(Lock::Hold { nonce }) = self.lock.take()
+            && self.group.state().slot_holds().iter().any(|hold| hold.nonce == nonce)
+        {
+            let proposal = tokio::runtime::Handle::current().spawn(self.propose(change(nonce)));
+            timeout(CHANGE_TIMEOUT, proposal).await.ok();
+        }
+    }
+
+    fn propose(&self, change: SlotChange) -> impl Future<Output = ()> + use<> {
+        let group = self.group.clone();
+        async move {
+            // After a failure, the leader ends the hold.
+            group.propose(Command::ChangeSlot(change)).await.ok();
+        }
+    }
+}
+
+impl Drop for SlotGuard {
+    fn drop(&mut self) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        match self.lock.take() {
+            Some(Lock::Hold { nonce }) if !self.has_begun => {
+                runtime.spawn(self.propose(SlotChange::Free { nonce }));
+            }
+            Some(Lock::Flag(flag)) if self.has_begun => {
+                runtime.spawn(async move {
+                    sleep(HOLD_TIMEOUT).await;
+                    drop(flag);
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+fn refused(refusal: CommandRefusal) -> Status {
+    not_begun(refusal_status(refusal))
+}
+
+/// Returns the time until which a call waits for earlier ones.
+pub(super) fn queue_deadline(caller: &CallContext) -> Instant {
+    Instant::now() + caller.time_left().map_or(QUEUE_TIMEOUT, |left| QUEUE_TIMEOUT.min(left / 2))
+}
+
+/// Sleeps for a random time, so that two calls that yield to each other do not meet again.
+async fn back_off() {
+    sleep(RETRY_INTERVAL.mul_f32(2.0 * rand::random::<f32>())).await;
+}
+
+impl OperatorContext {
+    /// Takes the slot. Observations that decide about the disruption must follow, not precede it.
+    pub(super) async fn take_slot(
+        &self,
+        caller: &CallContext,
+        node: NodeId,
+        (operation, accepts_outage): (SlotOperation, bool),
+    ) -> Result<SlotGuard, Status> {
+        let (nonce, deadline) = (rand::random(), queue_deadline(caller));
+        let take = TakeSlot { nonce, node, operation, accepts_outage, by: caller.actor };
+        let mut guard = SlotGuard { group: self.group.clone(), lock: None, has_begun: false };
+        loop {
+            let state = self.wait_for_slot(take.claim(), deadline).await?;
+            if !state.is_control_plane(&node) {
+                return Ok(guard);
+            }
+            let refusal = if state.feature_level() < SLOT_HOLDS {
+                guard.lock = self.raise_flag(&state, &take).await?.map(Lock::Flag);
+                if guard.lock.is_some() {
+                    return Ok(guard);
+                }
+                not_begun(Status::unavailable(
+                    "another call disrupts a control-plane node, and only one may be away at a time; see \
+                     `musterctl audit`",
+                ))
+            } else {
+                guard.lock = Some(Lock::Hold { nonce });
+                let command = Command::ChangeSlot(SlotChange::Take(take.clone()));
+                let outcome = self.group.propose(command).await;
+                match outcome.map_err(|error| not_begun(unavailable(&error)))?.into_result() {
+                    Ok(_) => return Ok(guard),
+                    Err(refusal) => refused(refusal),
+                }
+            };
+            guard.lock = None;
+            if Instant::now() >= deadline {
+                return Err(refusal);
+            }
+            back_off().await;
+        }
+    }
+
+    /// Waits for the calls before this one, but for no rollout. Returns a state that allows the claim.
+    pub(super) async fn wait_for_slot(
+        &self,
+        claim: SlotClaim<'_>,
+        deadline: Instant,
+    ) -> Result<Arc<ClusterState>, Status> {
+        let soon = deadline.min(Instant::now() + RETURN_TIMEOUT);
+        loop {
+            let state = self.without_returned_holds(claim.node()).await?;
+            let Err(refusal) = state.may_disrupt(claim) else { return Ok(state) };
+            let others = state.slot_holds().iter().filter(|hold| Some(hold.node) != claim.node());
+            let limit = others.map(|it| if it.phase == HoldPhase::Away { soon } else { deadline });
+            if limit.max().is_none_or(|limit| Instant::now() >= limit) {
+                return Err(refused(refusal));
+            }
+            back_off().await;
+        }
+    }
+
+    /// Frees the slot of the units that work again, which the leader may not have seen yet. Leaves out those of the
+    /// node `except`. Returns the current state.
+    pub(super) async fn without_returned_holds(
+        &self,
+        except: Option<NodeId>,
+    ) -> Result<Arc<ClusterState>, Status> {
+        let state = self.before_change().await?;
+        let mut others = state.slot_holds().to_vec();
+        others.retain(|hold| Some(hold.node) != except && hold.phase != HoldPhase::Acting);
+        if others.is_empty() {
+            return Ok(state);
+        }
+        let mut observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        Box::pin(holds::advance(&mut observer, &others, |_| Duration::ZERO)).await;
+        self.before_change().await
+    }
+
+    /// Raises this node's flag. `None` if another call has raised one.
+    async fn raise_flag(
+        &self,
+        state: &ClusterState,
+        take: &TakeSlot,
+    ) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        let Some(flag) = self.node_calls.call_flag.raise() else { return Ok(None) };
+        let begun = Instant::now();
+        let observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        if Box::pin(observer.sees_call_flag(state)).await {
+            return Ok(None);
+        }
+        let counts_members = take.operation.affects_etcd()
+            && take.operation != SlotOperation::Defragment
+            && !take.accepts_outage;
+        if counts_members && state.check_support(SLOT_HOLDS).is_err() {
+            sleep(OLDER_CALL_TIME.saturating_sub(begun.elapsed())).await;
+        }
+        // A rollout that starts after this state sees the flag.
+        let state = self.before_change().await?;
+        state.check_slot_at(&take.node, self.group.deadline_time()).map_err(refused)?;
+        Ok(Some(flag).filter(|_| state.feature_level() < SLOT_HOLDS))
+    }
+}
