@@ -77,7 +77,7 @@ async fn run_rollouts(
             match stop
                 .run_until_cancelled(Box::pin(proceed(
                     &group,
-                    &operators,
+                    &*operators,
                     &mut observer,
                     &mut safeguards,
                 )))
