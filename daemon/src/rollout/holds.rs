@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use muster_init::units::etcd::client::MemberClient;
-use muster_state::rollout::{HoldPhase, SlotHold};
+use muster_state::rollout::SlotHold;
 use muster_state::{ClusterState, Command};
 use muster_types::NodeId;
 use muster_types::error::chain;
@@ -56,7 +56,7 @@ pub(crate) async fn advance(
         let (observer, state) = (&*observer, &state);
         probes.push(async move {
             match member {
-                _ if hold.phase == HoldPhase::Acting => false,
+                _ if hold.is_pending() => false,
                 _ if !hold.operation.affects_etcd() => observer.is_ready(hold.node).await,
                 Some(member) => etcd_serves(state, &hold.node, &member).await,
                 None => false,

@@ -149,7 +149,6 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("checkpoint", Command::Checkpoint),
     ];
     commands.extend(commands_of_level_two().into_iter().chain(crate::rollout::samples::commands()));
-    commands.extend(crate::rollout::samples::slot_changes());
     commands.extend(newer_starts().into_iter().chain(reencryption()).chain(starts_in_stages()));
     commands.extend(events::samples().into_iter().chain(image_archives::samples()));
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };

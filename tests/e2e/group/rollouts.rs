@@ -184,7 +184,7 @@ fn a_start_is_repeated_and_its_rollout_watched_through_an_outage() {
 }
 
 /// A window that was closed all day, and opens on none of the next two.
-fn closed_window() -> Result<String> {
+pub(super) fn closed_window() -> Result<String> {
     let days = std::time::UNIX_EPOCH.elapsed()?.as_secs() / (24 * 60 * 60);
     let days = usize::try_from(days)?;
     // 1970 began on a Thursday.

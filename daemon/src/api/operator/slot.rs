@@ -197,7 +197,7 @@ impl OperatorContext {
     ) -> Result<Arc<ClusterState>, Status> {
         let state = self.before_change().await?;
         let mut others = state.slot_holds().to_vec();
-        others.retain(|hold| Some(hold.node) != except && hold.phase != HoldPhase::Acting);
+        others.retain(|hold| Some(hold.node) != except && !hold.is_pending());
         if others.is_empty() {
             return Ok(state);
         }

@@ -55,7 +55,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     };
     let step = |step| Command::StepRollout(StepRollout { rollout, step });
     let free = |failure| step(RolloutStep::FreeSlot { node, granted_at: START, failure });
-    vec![
+    let mut commands = vec![
         ("start-rollout", Command::StartRollout(Box::new(start()))),
         ("start-rollout-of-nodes", Command::StartRollout(Box::new(node_restart))),
         ("start-upgrade", Command::StartRollout(Box::new(upgrade))),
@@ -70,7 +70,9 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
         ("free-slot", free(None)),
         ("fail-node", free(Some("it runs no unit \"etcd\"".to_owned()))),
         ("halt-rollout", step(RolloutStep::Halt { reason: "node-1 does not answer".to_owned() })),
-    ]
+    ];
+    commands.extend(slot_changes());
+    commands
 }
 
 /// The starts of feature level 3.
@@ -129,7 +131,7 @@ pub(crate) fn reencryption() -> [(&'static str, Command); 2] {
 }
 
 /// The changes of the slot.
-pub(crate) fn slot_changes() -> [(&'static str, Command); 4] {
+fn slot_changes() -> [(&'static str, Command); 4] {
     let (nonce, node, by) = (7, id(1), fixtures::by(ADMIN));
     let operation = SlotOperation::Stop { unit: "etcd".to_owned() };
     [
@@ -149,6 +151,7 @@ pub(crate) fn with_holds(state: &ClusterState) -> Rollouts {
     let holds = [
         (SlotOperation::Defragment, HoldPhase::Acting),
         (SlotOperation::Restart { unit: "kubelet".to_owned() }, HoldPhase::Returning),
+        (SlotOperation::Defragment, HoldPhase::Expired),
         (SlotOperation::Remove, HoldPhase::Away),
     ]
     .map(|(operation, phase)| SlotHold {

@@ -13,8 +13,11 @@ use crate::command::{SlotChange, TakeSlot};
 use crate::feature_level::SLOT_HOLDS;
 use crate::{ApplyContext, ClusterState, CommandOutcome, CommandRefusal, RefusalKind, limits};
 
-/// Time after which a call that still acts, or a unit that has not returned, counts as [`HoldPhase::Away`].
+/// Time after which a call must act no more, and after which a unit that has not returned is away.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time in which an order has its effect. etcd is killed three seconds after its stop.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of calls that act on one node. Of the other holds, a node has one for each unit.
 const MAX_CALLS: usize = 32;
@@ -50,6 +53,8 @@ impl SlotOperation {
 pub enum HoldPhase {
     /// The unit may go down at any moment, so its health proves nothing. No call about another node begins.
     Acting,
+    /// The same, but the call is late, and the node refuses its order from now on.
+    Expired,
     /// The unit starts again. Calls about the same unit of another node wait.
     Returning,
     /// The unit is stopped, or late. Calls about other nodes count it as down.
@@ -72,14 +77,24 @@ pub struct SlotHold {
 }
 
 impl SlotHold {
+    /// Returns true while the unit may still go down.
+    pub const fn is_pending(&self) -> bool {
+        matches!(self.phase, HoldPhase::Acting | HoldPhase::Expired)
+    }
+
     /// Decides the next change. `works`: the unit has served after this hold was read. `age`: time in this phase.
     pub fn next_change(&self, works: bool, age: Duration) -> Option<SlotChange> {
         let nonce = self.nonce;
-        if works && self.phase != HoldPhase::Acting {
+        if works && !self.is_pending() {
             return Some(SlotChange::Free { nonce });
         }
-        (age > HOLD_TIMEOUT && self.phase != HoldPhase::Away)
-            .then_some(SlotChange::Advance { nonce, phase: HoldPhase::Away })
+        let (limit, phase) = match self.phase {
+            HoldPhase::Acting => (HOLD_TIMEOUT, HoldPhase::Expired),
+            HoldPhase::Expired => (EFFECT_TIMEOUT, HoldPhase::Away),
+            HoldPhase::Returning => (HOLD_TIMEOUT, HoldPhase::Away),
+            HoldPhase::Away => return None,
+        };
+        (age > limit).then_some(SlotChange::Advance { nonce, phase })
     }
 }
 
@@ -105,7 +120,7 @@ impl SlotClaim<'_> {
 
     /// Returns true if the disruption must wait for this hold. A call about the holder itself may be its repair.
     pub fn waits_for(&self, hold: &SlotHold) -> bool {
-        let acts = hold.phase == HoldPhase::Acting;
+        let acts = hold.is_pending();
         match *self {
             Self::Cluster => acts,
             Self::Rollout { node } => acts || hold.node != node,
@@ -271,11 +286,14 @@ impl ClusterState {
                 let found = holds.iter_mut().find(|it| it.nonce == nonce && it.phase < phase);
                 let Some(hold) = found else { return Ok(CommandOutcome::Unchanged) };
                 hold.phase = phase;
+                if hold.is_pending() {
+                    return Ok(CommandOutcome::Done);
+                }
                 let (node, unit) = (hold.node, hold.operation.unit().to_owned());
                 // It replaces the earlier holds of that unit: the same evidence ends them.
                 holds.retain(|other| {
                     other.nonce == nonce
-                        || other.phase == HoldPhase::Acting
+                        || other.is_pending()
                         || (other.node, other.operation.unit()) != (node, &unit)
                 });
             }
@@ -301,7 +319,7 @@ impl ClusterState {
             let message = "a unit has a name of at most 63 bytes";
             return Err(CommandRefusal::new(RefusalKind::Invalid, message));
         }
-        let acting = self.slot_holds().iter().filter(|hold| hold.phase == HoldPhase::Acting);
+        let acting = self.slot_holds().iter().filter(|hold| hold.is_pending());
         if acting.filter(|hold| hold.node == take.node).count() >= MAX_CALLS {
             let message = format!("too many calls act on {name}; try again in a minute");
             return Err(CommandRefusal::new(RefusalKind::Full, message));
