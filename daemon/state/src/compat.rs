@@ -257,6 +257,7 @@ fn every_command_has_a_sample() {
         Command::RestoreEtcd(_) => 31,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
+        Command::ChangeSlot(_) => 31,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -416,6 +417,7 @@ fn a_state_is_read_as_it_was_written() {
     guarded("cluster-state-operators", &state_with_operators());
     guarded("cluster-state-with-config", &state_with_config());
     guarded("cluster-state-with-rollout", &state_with_rollout());
+    guarded("rollouts-with-holds", &crate::rollout::samples::with_holds(&state_with_rollout()));
     guarded("cluster-state-with-release", &state_with_release());
     guarded("cluster-state-with-kubernetes", &state_with_kubernetes());
     guarded("cluster-state-with-image-archive", &image_archives::sample_state());
