@@ -44,17 +44,17 @@ pub(super) async fn run(server: &SupervisedUnit, status: &StatusReader) {
 async fn follow_etcd(server: &SupervisedUnit, status: &StatusReader) {
     let Some(group) = status.group() else { return std::future::pending().await };
     let history = |state: &ClusterState| (state.timeline(), state.restored_revision());
-    let serves = || {
+    let is_ready = || {
         let phase = group.state().etcd().node(&group.me()).map(|plan| plan.phase);
         matches!(phase, Some(EtcdMemberPhase::Voter { .. }))
             && status.get(|node| {
                 node.units.get(&etcd::NAME).is_some_and(|unit| unit.status.health.is_healthy())
             })
     };
-    let (mut states, mut known) = (group.watch_state(), history(&group.state()));
-    while states.wait_for(|state| history(state) != known).await.is_ok() {
+    let (mut changes, mut known) = (group.watch_state(), history(&group.state()));
+    while changes.wait_for(|state| history(state) != known).await.is_ok() {
         sleep(ETCD_INTERVAL).await;
-        if serves() {
+        if is_ready() {
             known = history(&group.state());
             info!("restarting the API server after a restore or a recovery");
             if server.supervisor.restart().await.is_err() {

@@ -254,7 +254,7 @@ fn every_command_has_a_sample() {
         Command::EnableKubernetes(_) => 26,
         Command::RecordEvent(_) => 27,
         Command::Recover(_) => 28,
-        Command::RestoreEtcd(_) => 31,
+        Command::RestoreEtcd(_) => 32,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
         Command::ChangeSlot(_) => 31,
@@ -265,7 +265,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..32).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..33).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

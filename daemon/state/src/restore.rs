@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
 use super::etcd::EtcdMemberPhase;
 use super::feature_level::ETCD_RESTORE;
-use super::rollout::RolloutPhase;
+use super::rollout::{RolloutPhase, SlotClaim};
 use super::{
     ApplyContext, AuditAction, AuditActor, ClusterState, CommandOutcome, CommandRefusal,
     RefusalKind,
@@ -134,11 +134,16 @@ impl ClusterState {
                 "another restore is being prepared; wait for it, or run `musterctl etcd restore --abort`",
             );
         }
-        let phase = self.rollout().map(|rollout| &rollout.phase);
-        if matches!(phase, Some(RolloutPhase::Running | RolloutPhase::Paused(_))) {
+        let rollout = self.rollout().filter(|rollout| rollout.phase != RolloutPhase::Aborted);
+        // A rotation that is past its re-encryption would drop the key of the restored Secrets.
+        if rollout.is_some_and(|it| it.disrupted().next().is_some() || self.rotation().is_some()) {
             return conflict(
-                "a rollout is not finished; wait for it, or run `musterctl rollout abort`",
+                "a rollout is under way; wait for it, or run `musterctl rollout abort`",
             );
+        }
+        // The nodes of an aborted rollout keep their slots until etcd serves, so only calls count.
+        if self.slot_holds().iter().any(|hold| SlotClaim::Cluster.waits_for(hold)) {
+            return self.may_disrupt(SlotClaim::Cluster);
         }
         Ok(())
     }

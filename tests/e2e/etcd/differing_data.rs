@@ -70,3 +70,23 @@ fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
         Ok(())
     });
 }
+
+#[test]
+fn a_member_that_starts_with_other_data_serves_nothing() {
+    scenario("etcd-start-check", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        cluster.etcd_put("key", VALUE)?;
+        let address = cluster.node("cp-2").host.address();
+        let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");
+        eventually("the value on cp-2", || cluster.etcdctl_shell(&read)?.success())?;
+        cluster.stop("cp-2")?;
+        flip_a_bit(&cluster, "cp-2")?;
+        cluster.start("cp-2")?;
+        cluster.until_shown("status -n cp-2 -o json", "found data inconsistency with peers")?;
+        ensure!(cluster.etcdctl_shell(&read)?.code != Some(0), "cp-2 serves");
+        ensure!(cluster.etcd_get("key")? == VALUE);
+        Ok(())
+    });
+}

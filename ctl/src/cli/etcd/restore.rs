@@ -116,7 +116,12 @@ impl Restore {
             }
             out.note(&view.text());
             let reason = "a restore discards every write since the backup";
-            confirm(self.yes, reason, "Replace all data of etcd with the backup?")?;
+            let unseen = if out.is_table() { String::new() } else { view.text() + "\n" };
+            confirm(
+                self.yes,
+                reason,
+                &format!("{unseen}Replace all data of etcd with the backup?"),
+            )?;
             upload(&mut api, &mut backup, file, &plan.source).await?;
             (self.begin(&mut api, &backup, &plan).await?, plan.silent)
         };

@@ -174,7 +174,7 @@ impl EtcdRestoreController {
                 Ok(_) => return Ok(true),
                 Err(SaveError::Write(error)) => return Err(error.into()),
                 Err(error) => {
-                    warn!(error = chain(&error), "etcd gives no snapshot; copying its file")
+                    warn!(error = chain(&error), "etcd gives no snapshot; copying its file");
                 }
             }
         }

@@ -151,6 +151,10 @@ fn taken_by_rollout(reason: &str) -> CommandRefusal {
 impl ClusterState {
     /// Decides if a disruption may begin, as far as other disruptions are concerned. Only an observation shows failures.
     pub fn may_disrupt(&self, claim: SlotClaim<'_>) -> Result<(), CommandRefusal> {
+        // A restore may take over from one whose source has died.
+        if claim.node().is_some() {
+            self.check_no_restore()?;
+        }
         if claim.node().is_some_and(|node| !self.is_control_plane(&node)) {
             return Ok(());
         }
