@@ -7,7 +7,8 @@ use muster_structure::layers::{Package, linked, packages};
 use muster_structure::workspace;
 
 /// Crates without a runtime and without network.
-const PURE: [&str; 8] = [
+const PURE: [&str; 9] = [
+    "muster-backup",
     "muster-types",
     "muster-config",
     "muster-messages",
