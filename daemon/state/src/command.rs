@@ -5,6 +5,7 @@
 //! older member understands.
 
 mod request_id;
+mod restore;
 mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,10 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::request_id::RequestId;
-pub use self::rollout::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+pub use self::restore::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
+pub use self::rollout::{
+    ControlRollout, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout, TakeSlot,
+};
 use super::authorities::ClusterAuthorities;
 use super::codec::is_default;
 use super::etcd::{EtcdChange, EtcdReport};
@@ -82,6 +86,8 @@ pub enum Command {
     ControlRollout(ControlRollout),
     /// A step of the leader in a rollout.
     StepRollout(StepRollout),
+    /// A change of the disruption slot for an operator's call or an updater.
+    ChangeSlot(SlotChange),
     /// Adds a release to the catalogue. A repetition is harmless.
     AddRelease(Box<AddRelease>),
     /// Removes a release from the catalogue. A repetition is harmless.
@@ -96,6 +102,8 @@ pub enum Command {
     AddImageArchive(AddImageArchive),
     /// Removes an archive of images. A repetition is harmless.
     RemoveImageArchive(RemoveImageArchive),
+    /// One step of a restore of etcd. A repetition is harmless.
+    RestoreEtcd(EtcdRestoreStep),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),
@@ -305,8 +313,8 @@ pub struct RemoveMember {
     pub by: AuditActor,
     /// Remove the node even if etcd may lose its quorum.
     pub force: bool,
-    /// Log index of the state in which the earlier steps were decided. Only the leader reads it, before the
-    /// append, so it needs no feature level.
+    /// Log index of the state in which the earlier steps were decided. Below level 5 only the leader
+    /// reads it, before the append, so it needs no feature level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decided_index: Option<LogIndex>,
 }

@@ -154,6 +154,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     commands.push(("add-release-with-kubernetes", add(release)));
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
+    commands.extend(crate::restore::tests::samples());
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands
 }
@@ -272,9 +273,11 @@ fn every_command_has_a_sample() {
         Command::EnableKubernetes(_) => 26,
         Command::RecordEvent(_) => 27,
         Command::Recover(_) => 28,
+        Command::RestoreEtcd(_) => 32,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
-        Command::Once(_) => 31,
+        Command::Once(_) => 33,
+        Command::ChangeSlot(_) => 31,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -282,7 +285,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..32).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..34).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.
@@ -434,6 +437,7 @@ fn a_state_is_read_as_it_was_written() {
     guarded("cluster-state-operators", &state_with_operators());
     guarded("cluster-state-with-config", &state_with_config());
     guarded("cluster-state-with-rollout", &state_with_rollout());
+    guarded("rollouts-with-holds", &crate::rollout::samples::with_holds(&state_with_rollout()));
     guarded("cluster-state-with-release", &state_with_release());
     guarded("cluster-state-with-kubernetes", &state_with_kubernetes());
     guarded("cluster-state-with-image-archive", &image_archives::sample_state());

@@ -41,6 +41,7 @@ mod removal;
 mod report;
 mod requests;
 mod reset;
+mod restore;
 pub mod rollout;
 pub mod rotation;
 #[cfg(test)]
@@ -75,6 +76,7 @@ pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
 pub use requests::{KEPT_RESULTS, MAX_KEPT_REPLY, RequestResult};
 pub use reset::{PendingOperatorReset, RESET_WINDOW};
+pub use restore::{EtcdRestore, EtcdRestorePhase};
 pub use rollout::Rollout;
 pub use tokens::{TokenRecord, TokenStatus};
 
@@ -101,6 +103,8 @@ pub struct ClusterState {
     members: members::Registry,
     tokens: tokens::Tokens,
     etcd: etcd::EtcdPlan,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etcd_restore: Option<EtcdRestore>,
     audit: audit::AuditLog,
     checkpoints: checkpoint::Checkpoints,
     #[serde(skip_serializing_if = "codec::is_default")]
@@ -196,11 +200,13 @@ impl ClusterState {
             Command::StartRollout(start) => self.start_rollout(at, start),
             Command::ControlRollout(control) => self.control_rollout(at, control),
             Command::StepRollout(step) => self.step_rollout(at, step),
+            Command::ChangeSlot(change) => self.change_slot(at, change),
             Command::AddRelease(add) => self.add_release(add),
             Command::RemoveRelease(remove) => self.remove_release(remove),
             Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),
             Command::RecordEvent(record) => Ok(self.record_event(at, record)),
             Command::Recover(recover) => self.recover(at, recover),
+            Command::RestoreEtcd(step) => self.restore_etcd(at, step),
             Command::AddImageArchive(add) => self.add_image_archive(add),
             Command::RemoveImageArchive(remove) => self.remove_image_archive(remove),
             #[cfg(feature = "next")]

@@ -7,6 +7,7 @@ mod clocks;
 mod copied_members;
 mod exactly_once;
 mod failures;
+mod one_lock;
 mod partitions;
 mod reboots;
 mod rollout_faults;

@@ -13,6 +13,7 @@ use muster_types::{NodeId, NodeName};
 use super::{EtcdChange, EtcdMemberPhase, EtcdNodePlan, EtcdPlan};
 use crate::ClusterState;
 use crate::quorum::Voters;
+use crate::rollout::SlotOperation;
 
 /// The observed state of etcd, read **after** the replicated state, from a member that has
 /// just answered a read that needs a quorum: etcd 3.4 answers a plain list from memory, however
@@ -51,12 +52,17 @@ pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Etc
         return None;
     }
     let planner = Planner { plan: state.etcd(), observed };
+    if planner.observes_replaced_etcd() {
+        return None;
+    }
+    // A removal takes the member from etcd before it takes the node from the plan.
+    let undoes_removal = |step: &EtcdMembershipStep| matches!(step, EtcdMembershipStep::Add { node, .. } if state.is_acting(node, &SlotOperation::Remove));
     planner
         .record_change()
         .or_else(|| planner.update())
         .or_else(|| planner.remove())
         .or_else(|| planner.promote())
-        .or_else(|| planner.add())
+        .or_else(|| planner.add().filter(|step| !undoes_removal(step)))
 }
 
 struct Planner<'a> {
@@ -65,6 +71,15 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Returns true if the list is that of the etcd before a restore, which answers until its nodes stop it.
+    fn observes_replaced_etcd(&self) -> bool {
+        self.plan.nodes().any(|(_, node_plan)| {
+            node_plan.restore.is_some()
+                && node_plan.phase == EtcdMemberPhase::Founding
+                && !self.observed.members.iter().any(|m| m.peer_urls.contains(&node_plan.peer.url))
+        })
+    }
+
     /// Records a change that etcd has made and the plan does not have yet.
     fn record_change(&self) -> Option<EtcdMembershipStep> {
         let nodes =

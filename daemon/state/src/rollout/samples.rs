@@ -4,11 +4,15 @@ use muster_release::Digest;
 use muster_types::kubernetes::UpgradeStage;
 use muster_types::{DurationMillis, LogIndex};
 
-use super::{Disruption, DrainPolicy, RolloutOptions};
-use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
+use super::{
+    Disruption, DrainPolicy, HoldPhase, RolloutOptions, Rollouts, SlotHold, SlotOperation,
+};
+use crate::command::{
+    ControlRollout, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout, TakeSlot,
+};
 use crate::fixtures::{self, ADMIN, START, id};
 use crate::rotation::{RotatedKey, RotationPhase};
-use crate::{Command, PowerAction};
+use crate::{ClusterState, Command, PowerAction};
 
 /// A rollout of a unit's restart.
 fn start() -> StartRollout {
@@ -51,7 +55,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     };
     let step = |step| Command::StepRollout(StepRollout { rollout, step });
     let free = |failure| step(RolloutStep::FreeSlot { node, granted_at: START, failure });
-    vec![
+    let mut commands = vec![
         ("start-rollout", Command::StartRollout(Box::new(start()))),
         ("start-rollout-of-nodes", Command::StartRollout(Box::new(node_restart))),
         ("start-upgrade", Command::StartRollout(Box::new(upgrade))),
@@ -66,7 +70,9 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
         ("free-slot", free(None)),
         ("fail-node", free(Some("it runs no unit \"etcd\"".to_owned()))),
         ("halt-rollout", step(RolloutStep::Halt { reason: "node-1 does not answer".to_owned() })),
-    ]
+    ];
+    commands.extend(slot_changes());
+    commands
 }
 
 /// The starts of feature level 3.
@@ -122,4 +128,45 @@ pub(crate) fn reencryption() -> [(&'static str, Command); 2] {
         ("start-rotation-of-secrets", Command::StartRollout(Box::new(start))),
         ("reencrypt", Command::StepRollout(step)),
     ]
+}
+
+/// The changes of the slot.
+fn slot_changes() -> [(&'static str, Command); 4] {
+    let (nonce, node, by) = (7, id(1), fixtures::by(ADMIN));
+    let operation = SlotOperation::Stop { unit: "etcd".to_owned() };
+    [
+        (
+            "take-slot",
+            SlotChange::Take(TakeSlot { nonce, node, operation, accepts_outage: true, by }),
+        ),
+        ("advance-hold", SlotChange::Advance { nonce, phase: HoldPhase::Away }),
+        ("free-hold", SlotChange::Free { nonce }),
+        ("permit-reboot", SlotChange::PermitReboot { rollout: LogIndex(9), node }),
+    ]
+    .map(|(name, change)| (name, Command::ChangeSlot(change)))
+}
+
+/// The fields of feature level 5, with the rollout of `state` as a deferred one.
+pub(crate) fn with_holds(state: &ClusterState) -> Rollouts {
+    let holds = [
+        (SlotOperation::Defragment, HoldPhase::Acting),
+        (SlotOperation::Restart { unit: "kubelet".to_owned() }, HoldPhase::Returning),
+        (SlotOperation::Defragment, HoldPhase::Expired),
+        (SlotOperation::Remove, HoldPhase::Away),
+    ]
+    .map(|(operation, phase)| SlotHold {
+        nonce: 7,
+        node: id(1),
+        operation,
+        phase,
+        since: START,
+        by: "admin".to_owned(),
+    });
+    let deferred = state.rollout().into_iter().cloned().collect();
+    Rollouts {
+        deferred,
+        holds: holds.into(),
+        unpermitted: Some(LogIndex(9)),
+        ..Rollouts::default()
+    }
 }
