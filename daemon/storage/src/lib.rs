@@ -23,6 +23,7 @@ mod engine;
 mod error;
 mod log;
 mod machine;
+mod runtime;
 mod scrub;
 mod snapshot;
 #[cfg(test)]
@@ -43,6 +44,7 @@ pub use engine::{
 pub use error::{REINITIALISE, StoreError};
 pub use log::{LogReader, LogStore, MAX_ENTRY};
 pub use machine::{ReplicatedState, SnapshotBuilder, StateMachine};
+pub use runtime::RaftRuntime;
 pub use scrub::{LogCheck, StoreScrubber, open_uncached};
 pub use snapshot::{MAX_SNAPSHOT, SnapshotBody, SnapshotStore};
 pub use types::TypeConfig;

@@ -4,6 +4,7 @@ use muster_types::{FeatureLevel, LogIndex, NodeId};
 
 use crate::codec;
 use crate::machine::ReplicatedState;
+use crate::runtime::RaftRuntime;
 use crate::snapshot::SnapshotBody;
 use muster_state::{ClusterState, CommandOutcome, TimestampedCommand};
 
@@ -16,6 +17,7 @@ openraft::declare_raft_types!(
         Node = openraft::EmptyNode,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = SnapshotBody,
+        AsyncRuntime = RaftRuntime,
 );
 
 impl ReplicatedState for ClusterState {
