@@ -29,6 +29,7 @@ pub(super) struct Acknowledgements {
 #[derive(Debug, Clone, Copy)]
 struct PeerAcknowledgements {
     first_sent: Instant,
+    last_sent: Instant,
     /// Time at which the last acknowledged append was sent.
     acknowledged: Option<Instant>,
     clock: Option<ClockReading>,
@@ -62,8 +63,13 @@ impl Acknowledgements {
             *self = Self { vote: Some(vote), ..Self::default() };
         }
         if self.vote == Some(vote) {
-            let first = PeerAcknowledgements { first_sent: now, acknowledged: None, clock: None };
-            self.peers.entry(peer).or_insert(first);
+            let first = PeerAcknowledgements {
+                first_sent: now,
+                last_sent: now,
+                acknowledged: None,
+                clock: None,
+            };
+            self.peers.entry(peer).or_insert(first).last_sent = now;
         }
     }
 
@@ -97,6 +103,24 @@ impl Acknowledgements {
     /// The present time by the clock of each peer that acknowledged an append recently.
     pub(super) fn clocks(&self, now: Instant) -> impl Iterator<Item = (&NodeId, UnixMillis)> {
         self.peers.iter().filter_map(move |(id, peer)| Some((id, peer.clock?.at(now)?)))
+    }
+
+    pub(super) fn last_sent(&self, peer: &NodeId) -> Option<Instant> {
+        self.peers.get(peer).map(|known| known.last_sent)
+    }
+
+    /// The latest time such that a majority of each set of voters has acknowledged an append sent since. This leader
+    /// counts with `now`.
+    pub(super) fn of_majority(&self, voters: &[BTreeSet<NodeId>], now: Instant) -> Option<Instant> {
+        let me = self.vote?.leader_id().node_id;
+        let time =
+            |id: &NodeId| if *id == me { Some(now) } else { self.peers.get(id)?.acknowledged };
+        let of_set = |voters: &BTreeSet<NodeId>| {
+            let mut times: Vec<_> = voters.iter().map(time).collect();
+            times.sort_unstable();
+            times.into_iter().nth_back(voters.len() / 2)?
+        };
+        voters.iter().map(of_set).min()?
     }
 
     /// The peers that acknowledged an append sent at `time` or later.
@@ -137,6 +161,9 @@ mod tests {
         }
         known.on_acknowledged(vote, peer, start, reading(start));
         assert_eq!(known.since(start), [peer].into());
+        let (three, two) = (BTreeSet::from([me, peer, dead]), BTreeSet::from([me, dead]));
+        assert_eq!(known.of_majority(std::slice::from_ref(&three), start + second), Some(start));
+        assert_eq!(known.of_majority(&[three, two], start + second), None);
         // A reply that arrives later says nothing about the time after its request.
         assert_eq!(known.since(start + second), [].into());
         assert_eq!(known.silence(&peer, start + second), second);

@@ -15,39 +15,56 @@ use tracing::info;
 use super::codec::{decode, encode};
 use super::group::RaftGroup;
 use super::pre_vote::ElectionState;
-use super::timing::{ELECTION_MAX, ELECTION_MIN};
+use super::timing::{ELECTION_MAX, ELECTION_MIN, RPC_TIMEOUT};
+
+fn random_timeout() -> Duration {
+    rand::random_range(ELECTION_MIN..ELECTION_MAX)
+}
 
 impl RaftGroup {
     /// Starts an election whenever one is due and can be won. Returns when Raft has stopped.
     pub(super) async fn run_elections(&self) {
-        let draw = || rand::random_range(ELECTION_MIN..ELECTION_MAX);
-        let mut election_timeout = draw();
+        let mut election_timeout = random_timeout();
         while let Some(state) = self.election_state().await {
             let leads = self.raft.metrics().borrow().state.is_leader();
             let mut pause =
                 if leads { ELECTION_MAX } else { state.due_in(self.me, election_timeout) };
             if pause.is_zero() {
-                self.campaign(&state, election_timeout).await;
-                election_timeout = draw();
+                self.campaign(&state).await;
+                election_timeout = random_timeout();
                 pause = election_timeout;
             }
             let due = Instant::now() + pause;
             sleep(pause).await;
             if due.elapsed() > ELECTION_MIN {
                 // This process was stalled, and perhaps the leader with it.
+                self.channels.latency.record(due);
                 sleep(ELECTION_MIN).await;
             }
         }
     }
 
-    async fn campaign(&self, state: &ElectionState, election_timeout: Duration) {
-        let hands_over = *self.channels.stepping_down.borrow();
-        if hands_over || timeout(ELECTION_MAX, self.wins_pre_vote(state)).await != Ok(true) {
+    async fn campaign(&self, state: &ElectionState) {
+        if *self.channels.stepping_down.borrow() {
             return;
         }
-        // A leader or another candidate may have called meanwhile.
-        let now = self.election_state().await;
-        if now.is_some_and(|now| now.due_in(self.me, election_timeout).is_zero()) {
+        let start = Instant::now();
+        // A leader or another candidate may call meanwhile.
+        let is_silent = || async move {
+            let waited = start.elapsed();
+            self.election_state().await.is_some_and(|now| now.silence >= waited)
+        };
+        let called = async {
+            while is_silent().await {
+                sleep(ELECTION_MIN).await;
+            }
+        };
+        let wins = tokio::select! {
+            biased;
+            wins = timeout(RPC_TIMEOUT, self.wins_pre_vote(state)) => wins == Ok(true),
+            () = called => false,
+        };
+        if wins && is_silent().await {
             info!(silence = ?state.silence, "starting an election");
             self.raft.trigger().elect().await.ok(); // the caller notices that Raft has stopped
         }
@@ -64,15 +81,20 @@ impl RaftGroup {
             .collect();
         while !state.is_majority(&granted) {
             let Some(answer) = answers.next().await else { return false };
-            granted.extend(answer);
+            granted.insert(answer);
         }
         true
     }
 
-    /// Returns `peer` if it grants the pre-vote.
-    async fn ask_pre_vote(&self, peer: NodeId, message: RaftMessage) -> Option<NodeId> {
-        let reply = self.client(peer).request_pre_vote(message).await.ok()?;
-        reply.into_inner().granted.then_some(peer)
+    /// Returns `peer` once it grants the pre-vote. A slow or dead peer does not delay the next request to another.
+    async fn ask_pre_vote(&self, peer: NodeId, message: RaftMessage) -> NodeId {
+        loop {
+            let reply = self.client(peer).request_pre_vote(message.clone()).await;
+            if reply.is_ok_and(|reply| reply.get_ref().granted) {
+                return peer;
+            }
+            sleep(random_timeout()).await;
+        }
     }
 
     /// Returns whether this node would vote for the sender. Changes nothing, unless it is a [`super::handover`].
@@ -90,7 +112,9 @@ impl RaftGroup {
 
     /// Returns `None` if Raft has stopped.
     async fn election_state(&self) -> Option<ElectionState> {
-        let read = self.raft.with_raft_state(|state| ElectionState {
+        let latency = self.channels.latency.current();
+        let read = self.raft.with_raft_state(move |state| ElectionState {
+            latency,
             follows_leader: state.vote_ref().is_committed(),
             silence: state.vote_last_modified().map_or(Duration::MAX, |at| at.elapsed()),
             last_log: None,

@@ -79,7 +79,7 @@ impl RaftGroup {
                 |node: &NodeId| evidence.answers(node) || known.silence(node, since) > SILENT_AFTER;
             is_enough(&evidence) || self.raft_members().iter().all(is_settled)
         });
-        timeout(COLLECTION_TIMEOUT, collected).await.ok(); // then the others are silent
+        timeout(self.stretch(COLLECTION_TIMEOUT), collected).await.ok(); // then the others are silent
         if self.is_leader() {
             Ok(self.evidence(&acknowledged.borrow(), since))
         } else {
@@ -89,7 +89,7 @@ impl RaftGroup {
 
     /// On the leader: the nodes that acknowledged it recently. Waits for nothing.
     pub(crate) fn recent_evidence(&self) -> QuorumEvidence {
-        let since = Instant::now().checked_sub(RECENT).unwrap_or_else(Instant::now);
+        let since = Instant::now().checked_sub(self.stretch(RECENT)).unwrap_or_else(Instant::now);
         self.evidence(&self.channels.acknowledgements.borrow(), since)
     }
 
@@ -103,7 +103,7 @@ impl RaftGroup {
     }
 
     /// Voters and learners.
-    fn raft_members(&self) -> BTreeSet<NodeId> {
+    pub(super) fn raft_members(&self) -> BTreeSet<NodeId> {
         let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
         membership.nodes().map(|(id, _)| *id).collect()
     }

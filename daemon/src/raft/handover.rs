@@ -23,10 +23,10 @@ impl RaftGroup {
     pub async fn hand_over(&self) {
         info!("handing over leadership before this node is stopped or removed");
         let _handover = LeadershipHandover::begin(self);
-        timeout(ELECTION_MAX, self.send_timeout_now()).await.ok(); // then the lease is over
+        timeout(self.stretch(ELECTION_MAX), self.send_timeout_now()).await.ok(); // then the lease is over
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|m| m.current_leader.is_some_and(|leader| leader != self.me));
-        timeout(ATTEMPT_TIMEOUT, other).await.ok(); // the caller looks for the leader either way
+        timeout(self.stretch(ATTEMPT_TIMEOUT), other).await.ok(); // the caller looks for the leader either way
     }
 
     /// Hands the leadership over if this node has it, so that its stop pauses no write. Waits for one lease at most.
@@ -34,7 +34,7 @@ impl RaftGroup {
         let voters =
             self.raft.metrics().borrow().membership_config.membership().voter_ids().count();
         if self.is_leader() && voters > 1 {
-            timeout(ELECTION_MAX, self.hand_over()).await.ok(); // the others elect a leader anyway
+            timeout(self.stretch(ELECTION_MAX), self.hand_over()).await.ok(); // the others elect a leader anyway
         }
     }
 

@@ -23,12 +23,18 @@ impl RaftGroup {
                 && !*self.channels.stepping_down.borrow()
         };
         // openraft keeps a silent leader until an election, which needs a majority's pre-votes.
-        let is_heard = || self.last_append.borrow().is_some_and(|at| at.elapsed() < LEADER_TIMEOUT);
+        let limit = || LEADER_TIMEOUT.max(self.channels.latency.current().lease() * 2);
+        let is_heard = || self.last_append.borrow().is_some_and(|at| at.elapsed() < limit());
         leader.filter(|id| if *id == self.me { leads() } else { is_heard() })
     }
 
     pub fn is_leader(&self) -> bool {
         self.leader() == Some(self.me)
+    }
+
+    /// Returns a timeout for a LAN, extended in proportion to the group's recent latency.
+    pub(crate) fn stretch(&self, timeout: Duration) -> Duration {
+        self.channels.latency.current().stretch(timeout)
     }
 
     /// Notes an append from a leader that has not stepped down.

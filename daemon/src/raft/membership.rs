@@ -117,7 +117,7 @@ impl RaftGroup {
     pub async fn lock_membership(
         &self,
     ) -> Result<(MembershipLock, Arc<ClusterState>), LocalRaftError> {
-        let until = Instant::now() + ATTEMPT_TIMEOUT;
+        let until = Instant::now() + self.stretch(ATTEMPT_TIMEOUT);
         let not_now = |_| LocalRaftError::NotLeader;
         let guard = timeout_at(until, Arc::clone(&self.membership_lock).lock_owned())
             .await

@@ -15,6 +15,8 @@ pub(crate) mod grpc_status;
 mod handover;
 mod health;
 mod history;
+mod keep_alive;
+mod latency;
 mod membership;
 mod network;
 mod pre_vote;

@@ -29,8 +29,11 @@ use tracing::info;
 
 use super::acknowledgements::{ClockReading, SharedAcknowledgements};
 use super::codec::{SnapshotHeader, decode, encode};
+use super::keep_alive::is_keep_alive;
+use super::latency::GroupLatency;
 use super::quorum_watch::Leadership;
 use super::rollback::EntryContent;
+use super::timing::{BULK_BYTES, RPC_TIMEOUT, transfer_time};
 use super::types::{LogReader, LogStore, RaftSnapshot, TypeConfig};
 use muster_storage::{DurableIndexWatch, SnapshotBody};
 
@@ -48,6 +51,7 @@ pub(super) struct Network {
     log_watch: LogWatch,
     unreachable_peers: UnreachablePeers,
     acknowledgements: SharedAcknowledgements,
+    latency: GroupLatency,
     leadership: watch::Receiver<Leadership>,
 }
 
@@ -83,6 +87,7 @@ impl Network {
             log_watch,
             unreachable_peers: UnreachablePeers::default(),
             acknowledgements: SharedAcknowledgements::default(),
+            latency: GroupLatency::default(),
             leadership,
         }
     }
@@ -91,24 +96,18 @@ impl Network {
     pub(super) fn acknowledgements(&self) -> SharedAcknowledgements {
         Arc::clone(&self.acknowledgements)
     }
-}
 
-/// Peers that did not answer the last append, over any client. Only changes are logged.
-#[derive(Debug, Clone, Default)]
-struct UnreachablePeers(Arc<Mutex<BTreeSet<NodeId>>>);
-
-impl UnreachablePeers {
-    /// Records whether the peer answers; returns whether that changed.
-    fn record(&self, peer: NodeId, answers: bool) -> bool {
-        let mut unreachable_peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if answers { unreachable_peers.remove(&peer) } else { unreachable_peers.insert(peer) }
+    pub(super) fn latency(&self) -> GroupLatency {
+        self.latency.clone()
     }
-}
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = PeerClient;
+    /// Returns false if the last append to this peer has failed, or its log conflicts with this node's.
+    pub(super) fn is_followed_by(&self, peer: &NodeId) -> bool {
+        !self.unreachable_peers.contains(peer)
+            && !self.acknowledgements.borrow().conflicting().contains(peer)
+    }
 
-    async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient {
+    pub(super) fn client(&self, target: NodeId) -> PeerClient {
         let client = NodeClient::new(self.endpoint.channel(target))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
@@ -120,8 +119,33 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             log_watch: self.log_watch.clone(),
             unreachable_peers: self.unreachable_peers.clone(),
             acknowledgements: Arc::clone(&self.acknowledgements),
+            latency: self.latency.clone(),
             leadership: self.leadership.clone(),
         }
+    }
+}
+
+/// Peers that did not answer the last append, over any client. Only changes are logged.
+#[derive(Debug, Clone, Default)]
+struct UnreachablePeers(Arc<Mutex<BTreeSet<NodeId>>>);
+
+impl UnreachablePeers {
+    fn contains(&self, peer: &NodeId) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(peer)
+    }
+
+    /// Records whether the peer answers; returns whether that changed.
+    fn record(&self, peer: NodeId, answers: bool) -> bool {
+        let mut unreachable_peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if answers { unreachable_peers.remove(&peer) } else { unreachable_peers.insert(peer) }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient {
+        self.client(target)
     }
 }
 
@@ -130,11 +154,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(super) struct PeerClient {
     target: NodeId,
     client: NodeClient<NodeChannel>,
-    /// For snapshots, which must not delay heartbeats.
+    /// For snapshots and large appends, which must not delay heartbeats.
     bulk: NodeClient<NodeChannel>,
     log_watch: LogWatch,
     unreachable_peers: UnreachablePeers,
     acknowledgements: SharedAcknowledgements,
+    latency: GroupLatency,
     leadership: watch::Receiver<Leadership>,
 }
 
@@ -158,9 +183,60 @@ impl PeerClient {
             answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))?;
         Ok((answer, reading))
     }
-}
 
-impl PeerClient {
+    /// Sends a keep-alive. Only its acknowledgement matters: openraft's own append meets any error too.
+    pub(super) async fn keep_alive(self, rpc: &AppendEntriesRequest<TypeConfig>) {
+        self.append(rpc).await.ok();
+    }
+
+    async fn append(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<NodeId>, RaftRpcError> {
+        if let Some(why) = append_problem(rpc, self.log_watch.voted.borrow().as_ref()) {
+            return Err(RPCError::Network(NetworkError::new(&std::io::Error::other(why))));
+        }
+        if let Some(committed) = &rpc.leader_commit {
+            // No peer learns that an entry is committed before this node's own disk holds it. A
+            // leader whose disk hangs sends no more entries and is replaced. The whole message
+            // waits: with a lower commit index instead, a membership change could leave before the
+            // change that it is based on is on this disk.
+            timeout(RPC_TIMEOUT, self.log_watch.flushed.wait_for(committed.index))
+                .await
+                .map_err(|elapsed| RPCError::Network(NetworkError::new(&elapsed)))?
+                .map_err(|error| unreachable(&error))?;
+        }
+        let previous = self.log_watch.previous(rpc.prev_log_id).await;
+        let mut message = previous.describe_in(message(rpc, feature_level(rpc)));
+        message.has_stepped_down = self.leadership.borrow().stepped_down;
+        let (bytes, sent) = (message.body.len(), Instant::now());
+        let mut client = if bytes < BULK_BYTES { self.client.clone() } else { self.bulk.clone() };
+        self.acknowledgements.send_if_modified(|known| {
+            known.on_send(rpc.vote, self.target, sent);
+            false
+        });
+        let agreed = self.leadership.borrow().agreed_time.and_then(|time| time.at(sent));
+        message.clock_ms = agreed.map_or(0, UnixMillis::as_millis);
+        let appended = async {
+            let answer = client.append_entries(message).await;
+            if answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {
+                self.acknowledgements.send_modify(|known| known.on_conflict(rpc.vote, self.target));
+            }
+            answer
+        };
+        let answer = self.request(appended, RPC_TIMEOUT + transfer_time(bytes)).await;
+        if !is_keep_alive(rpc) {
+            self.log_reachability(&answer);
+        }
+        let (answer, clock) = answer?;
+        // A conflict is an acknowledgement too: the peer follows this leader and lacks entries.
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.acknowledgements
+                .send_modify(|known| known.on_acknowledged(rpc.vote, self.target, sent, clock));
+        }
+        Ok(answer)
+    }
+
     fn log_reachability<T>(&self, answer: &Result<T, RaftRpcError>) {
         let peer = self.target.short();
         let changed = self.unreachable_peers.record(self.target, answer.is_ok());
@@ -216,57 +292,20 @@ impl RaftNetwork<TypeConfig> for PeerClient {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RaftRpcError> {
-        if let Some(why) = append_problem(&rpc, self.log_watch.voted.borrow().as_ref()) {
-            return Err(RPCError::Network(NetworkError::new(&std::io::Error::other(why))));
-        }
-        if let Some(committed) = &rpc.leader_commit {
-            // No peer learns that an entry is committed before this node's own disk holds it. A
-            // leader whose disk hangs becomes silent by this and is replaced. The whole message
-            // waits: with a lower commit index instead, a membership change could leave before the
-            // change that it is based on is on this disk.
-            timeout(option.hard_ttl(), self.log_watch.flushed.wait_for(committed.index))
-                .await
-                .map_err(|elapsed| RPCError::Network(NetworkError::new(&elapsed)))?
-                .map_err(|error| unreachable(&error))?;
-        }
-        let previous = self.log_watch.previous(rpc.prev_log_id).await;
-        let mut message = previous.describe_in(message(&rpc, feature_level(&rpc)));
-        message.has_stepped_down = self.leadership.borrow().stepped_down;
-        let (mut client, sent) = (self.client.clone(), Instant::now());
-        self.acknowledgements.send_if_modified(|known| {
-            known.on_send(rpc.vote, self.target, sent);
-            false
-        });
-        let agreed = self.leadership.borrow().agreed_time.and_then(|time| time.at(sent));
-        message.clock_ms = agreed.map_or(0, UnixMillis::as_millis);
-        let appended = async {
-            let answer = client.append_entries(message).await;
-            if answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {
-                self.acknowledgements.send_modify(|known| known.on_conflict(rpc.vote, self.target));
-            }
-            answer
-        };
-        let answer = self.request(appended, option.hard_ttl()).await;
-        self.log_reachability(&answer);
-        let (answer, clock) = answer?;
-        // A conflict is an acknowledgement too: the peer follows this leader and lacks entries.
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.acknowledgements
-                .send_modify(|known| known.on_acknowledged(rpc.vote, self.target, sent, clock));
-        }
-        Ok(answer)
+        let start = Instant::now();
+        self.append(&rpc).await.inspect(|_| self.latency.record(start))
     }
 
     async fn vote(
         &mut self,
         rpc: VoteRequest<NodeId>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<NodeId>, RaftRpcError> {
         let mut client = self.client.clone();
         let message = message(&rpc, FeatureLevel::FIRST);
-        let answer = self.request(client.request_vote(message), option.hard_ttl()).await;
+        let answer = self.request(client.request_vote(message), RPC_TIMEOUT).await;
         answer.map(|(answer, _)| answer)
     }
 
@@ -279,6 +318,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
     ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
         let SnapshotBody { feature_level, state: body } = *snapshot.snapshot;
         let header = encode(&SnapshotHeader { vote, meta: snapshot.meta, feature_level });
+        let limit = option.hard_ttl() + transfer_time(body.len());
         let first = SnapshotChunk { header, body: Vec::new() };
         let rest = (0..body.len()).step_by(CHUNK_BYTES).map(move |start| {
             let end = body.len().min(start + CHUNK_BYTES);
@@ -292,7 +332,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = timeout(option.hard_ttl(), client.install_snapshot(pieces)) => {
+            answer = timeout(limit, client.install_snapshot(pieces)) => {
                 let answer = answer.map_err(|elapsed| lost(&elapsed))?;
                 if answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {
                     self.acknowledgements.send_modify(|known| known.on_conflict(vote, self.target));
@@ -350,7 +390,7 @@ mod tests {
     }
 
     /// A deposed leader sends nothing: the append fails before the peer is dialled.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_stale_append_is_not_sent() {
         let identity = Arc::new(IdentityKey::generate());
         let (_trust, trust) = watch::channel(Arc::default());
@@ -369,6 +409,7 @@ mod tests {
             log_watch,
             unreachable_peers: UnreachablePeers::default(),
             acknowledgements: SharedAcknowledgements::default(),
+            latency: GroupLatency::default(),
             leadership: watch::channel(Leadership::default()).1,
         };
         let mut peer_client = network.new_client(peer, &EmptyNode::default()).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_types::NodeId;
 use openraft::LogId;
 
-use super::timing::ELECTION_MAX;
+use super::latency::Latency;
 
 /// The part of a node's Raft state that elections depend on.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +17,7 @@ pub(super) struct ElectionState {
     pub(super) follows_leader: bool,
     /// Time since the last append or the last change of the vote.
     pub(super) silence: Duration,
+    pub(super) latency: Latency,
     pub(super) last_log: Option<LogId<NodeId>>,
     /// The sets of voters: two while the membership changes.
     pub(super) voters: Vec<BTreeSet<NodeId>>,
@@ -24,7 +25,7 @@ pub(super) struct ElectionState {
 
 impl ElectionState {
     fn lease(&self) -> Duration {
-        if self.follows_leader { ELECTION_MAX } else { Duration::ZERO }
+        if self.follows_leader { self.latency.lease() } else { self.latency.campaign() }
     }
 
     /// Returns the time until node `me` asks for pre-votes: zero if that is due. `timeout` is its random
@@ -54,6 +55,7 @@ impl ElectionState {
 mod tests {
     use openraft::CommittedLeaderId;
 
+    use super::super::timing::ELECTION_MAX;
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(300);
@@ -68,7 +70,7 @@ mod tests {
 
     fn follower(voters: &[&[u8]], silence: Duration) -> ElectionState {
         let voters = voters.iter().copied().map(nodes).collect();
-        ElectionState { follows_leader: true, silence, last_log: None, voters }
+        ElectionState { follows_leader: true, silence, voters, ..ElectionState::default() }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! leader without quorum that still reaches one voter would block every election by renewing that
 //! voter's lease (openraft issue 2080).
 //!
-//! After two leases without a majority's acknowledgement the leader stops its heartbeats and
+//! After three leases without a majority's acknowledgement the leader stops its heartbeats and
 //! accepts no writes. It probes with single heartbeats, far enough apart for an election to fit
 //! between, and resumes if a majority answers.
 
@@ -21,7 +21,7 @@ pub(super) struct QuorumTimers {
 
 impl QuorumTimers {
     fn lost_after(self) -> Duration {
-        self.lease * 2
+        self.lease * 3
     }
 
     fn probe_every(self) -> Duration {
@@ -52,7 +52,7 @@ pub(super) enum Effect {
 /// One sample of the leader's quorum and of this node's disk.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct QuorumSample {
-    /// Time since a majority acknowledged this leader, as openraft last reported; `None` when this
+    /// Time since a majority acknowledged this leader; `None` when this
     /// node does not lead.
     pub(super) since_acknowledged: Option<Duration>,
     /// Time since openraft last published metrics. It publishes none while it waits for its disk.
@@ -116,6 +116,7 @@ pub(super) fn step(
 
 #[cfg(test)]
 mod tests {
+    use super::super::timing::ELECTION_MAX;
     use super::*;
 
     const TIMING: QuorumTimers = QuorumTimers { lease: Duration::from_millis(900) };
@@ -128,14 +129,14 @@ mod tests {
     fn a_follower_and_a_leader_with_its_majority_are_left_alone() {
         assert_eq!(step(LeaderState::Normal, ms(0), None, TIMING), (LeaderState::Normal, None));
         assert_eq!(
-            step(LeaderState::Normal, ms(0), Some(ms(1800)), TIMING),
+            step(LeaderState::Normal, ms(0), Some(ms(2700)), TIMING),
             (LeaderState::Normal, None)
         );
     }
 
     #[test]
     fn a_leader_without_its_majority_stops_heartbeats_then_probes_and_resumes_when_answered() {
-        let (back, effect) = step(LeaderState::Normal, ms(0), Some(ms(1801)), TIMING);
+        let (back, effect) = step(LeaderState::Normal, ms(0), Some(ms(2701)), TIMING);
         assert_eq!(effect, Some(Effect::StopHeartbeats));
         assert_eq!(step(back, ms(3599), Some(ms(5400)), TIMING), (back, None));
         let (probed, effect) = step(back, ms(3600), Some(ms(5401)), TIMING);
@@ -156,8 +157,8 @@ mod tests {
         };
         let slow = sample(STUCK_AFTER / 2);
         assert_eq!(step(LeaderState::Normal, ms(0), slow.unacknowledged(), TIMING).1, None);
-        let hung = sample(STUCK_AFTER);
-        let (_, effect) = step(LeaderState::Normal, ms(0), hung.unacknowledged(), TIMING);
+        let (hung, lan) = (sample(STUCK_AFTER), QuorumTimers { lease: ELECTION_MAX });
+        let (_, effect) = step(LeaderState::Normal, ms(0), hung.unacknowledged(), lan);
         assert_eq!(effect, Some(Effect::StopHeartbeats));
         let follower = QuorumSample { since_acknowledged: None, ..hung };
         assert_eq!(follower.unacknowledged(), None);
@@ -171,7 +172,7 @@ mod tests {
         sample.core_silence = core_silence(sample.core_silence, false, ms(60_000), tick);
         let (lead, _) = step(LeaderState::Normal, ms(0), sample.unacknowledged(), TIMING);
         assert_eq!(lead, LeaderState::Normal, "it was paused");
-        for _ in 0..8 {
+        for _ in 0..12 {
             sample.core_silence = core_silence(sample.core_silence, false, tick, tick);
         }
         let (_, effect) = step(LeaderState::Normal, ms(0), sample.unacknowledged(), TIMING);

@@ -10,8 +10,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use super::acknowledgements::{ClockReading, SharedAcknowledgements};
-use super::quorum::{Effect, LeaderState, QuorumSample, STUCK_AFTER, core_silence, step};
-use super::timing::{HEARTBEAT, QUORUM_TIMERS};
+use super::latency::GroupLatency;
+use super::quorum::{
+    Effect, LeaderState, QuorumSample, QuorumTimers, STUCK_AFTER, core_silence, step,
+};
+use super::timing::HEARTBEAT;
 use super::types::{LogReader, Raft};
 use crate::process::tick::next_tick;
 use muster_storage::{DiskStall, StoreScrubber};
@@ -28,6 +31,7 @@ pub(super) struct WatchChannels {
     pub stall: DiskStall,
     /// Written by the network.
     pub acknowledgements: SharedAcknowledgements,
+    pub latency: GroupLatency,
     /// This node's own log.
     pub log: LogReader,
     /// Checks the files of the node's store.
@@ -69,7 +73,7 @@ impl Default for Leadership {
 pub(super) async fn watch_quorum(
     raft: Raft,
     publish: watch::Sender<Leadership>,
-    stall: DiskStall,
+    channels: &WatchChannels,
     mut stepping_down: watch::Receiver<bool>,
     observe: impl Fn() -> (bool, Option<UnixMillis>),
 ) {
@@ -93,11 +97,12 @@ pub(super) async fn watch_quorum(
         let since_last = std::mem::replace(&mut sampled_at, Instant::now()).elapsed();
         let has_published = metrics.has_changed().unwrap_or(false);
         sample.core_silence = core_silence(sample.core_silence, has_published, since_last, period);
-        sample.stalled_for = stall.elapsed();
-        let (leads, since) = {
+        sample.stalled_for = channels.stall.elapsed();
+        let (leads, since, voters) = {
             let metrics = metrics.borrow_and_update();
             let since = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-            (metrics.state == ServerState::Leader, since)
+            let voters = metrics.membership_config.membership().get_joint_config();
+            (metrics.state == ServerState::Leader, since, voters.clone())
         };
         // A leader whose membership has just changed may have no acknowledgement at all. Then the
         // time without one starts when this was first seen.
@@ -105,9 +110,14 @@ pub(super) async fn watch_quorum(
             (true, None) => unknown_since.or(Some(Instant::now())),
             (true, Some(_)) | (false, _) => None,
         };
-        sample.since_acknowledged = since.or_else(|| unknown_since.map(|at| at.elapsed()));
+        // openraft does not see the replies to keep-alives.
+        let kept_alive = channels.acknowledgements.borrow().of_majority(&voters, sampled_at);
+        let kept_alive = kept_alive.map_or(Duration::MAX, |at| at.elapsed());
+        let since = since.or_else(|| unknown_since.map(|at| at.elapsed()));
+        sample.since_acknowledged = since.map(|since| since.min(kept_alive));
+        let timers = QuorumTimers { lease: channels.latency.current().lease() };
         let unacknowledged = sample.unacknowledged();
-        let (next, effect) = step(lead, start.elapsed(), unacknowledged, QUORUM_TIMERS);
+        let (next, effect) = step(lead, start.elapsed(), unacknowledged, timers);
         lead = next;
         let stepped_down = matches!(lead, LeaderState::SteppedDown { .. });
         let is_probe = effect == Some(Effect::SendOneHeartbeat) && !sample.disk_hangs();

@@ -7,10 +7,12 @@ use muster_storage::SnapshotBody;
 use muster_types::NodeId;
 use openraft::error::Fatal;
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::codec::{SnapshotHeader, decode, encode};
 use super::group::RaftGroup;
+use super::keep_alive::is_keep_alive;
 use super::rollback::EntryContent;
 use super::types::{RaftSnapshot, TypeConfig};
 
@@ -24,6 +26,9 @@ impl RaftGroup {
         // It may be a deposed leader, so its append does not cancel that of another one either.
         if !message.has_stepped_down {
             self.on_append();
+            if !is_keep_alive(&append) {
+                self.channels.latency.on_append(append.vote);
+            }
         }
         Ok(encode(&self.raft.append_entries(append).await))
     }
@@ -31,7 +36,10 @@ impl RaftGroup {
     /// Receives a candidate's request for this node's vote.
     pub(crate) async fn receive_vote_request(&self, message: &[u8]) -> Result<Vec<u8>, Status> {
         let request = decode(message, "vote request")?;
-        Ok(encode(&self.raft.vote(request).await))
+        let start = Instant::now();
+        let answer = self.raft.vote(request).await;
+        self.channels.latency.record(start);
+        Ok(encode(&answer))
     }
 
     /// Decodes the announcement of a snapshot. Rejects one that this build cannot read.

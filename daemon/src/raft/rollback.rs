@@ -295,7 +295,7 @@ impl RaftGroup {
     async fn commits_barrier(&self, leader: NodeId) -> bool {
         let encoded = encode(&Command::Barrier);
         let proposal = Box::pin(self.propose_to(leader, &Command::Barrier, &encoded));
-        let answer = timeout(BARRIER_TIMEOUT, proposal).await;
+        let answer = timeout(self.stretch(BARRIER_TIMEOUT), proposal).await;
         matches!(answer, Ok(Ok(applied)) if applied.index > 0)
     }
 

@@ -17,7 +17,7 @@ use super::network::Network;
 use super::quorum_watch::{Leadership, WatchChannels, watch_quorum};
 use super::timing;
 use super::types::{Raft, RaftStorage};
-use muster_storage::{self, DiskStall, OpenError, SLED, StoreIdentity, StoreScrubber};
+use muster_storage::{self, OpenError, SLED, StoreIdentity, StoreScrubber};
 
 /// Parameters of this node's Raft.
 #[derive(Debug)]
@@ -49,19 +49,21 @@ pub enum StartError {
 pub struct RaftTask {
     pub group: RaftGroup,
     leadership: watch::Sender<Leadership>,
-    stall: DiskStall,
+    network: Network,
     stepping_down: watch::Receiver<bool>,
 }
 
 impl RaftTask {
-    /// Runs the quorum watch and the election timer until `stop`, then shuts Raft down.
+    /// Runs the quorum watch, the election timer and the keep-alives until `stop`, then shuts Raft down.
     pub async fn run(self, stop: CancellationToken) {
-        let Self { group, leadership, stall, stepping_down } = self;
+        let Self { group, leadership, network, stepping_down } = self;
         let raft = &group.raft;
-        let watch = watch_quorum(raft.clone(), leadership, stall, stepping_down, || {
+        let watch = watch_quorum(raft.clone(), leadership, &group.channels, stepping_down, || {
             (group.has_live_leader(), group.agreed_time_as_leader())
         });
-        stop.run_until_cancelled(futures::future::join(watch, group.run_elections())).await;
+        let keep_alives = group.run_keep_alives(&network);
+        stop.run_until_cancelled(futures::future::join3(watch, group.run_elections(), keep_alives))
+            .await;
         if let Err(error) = raft.shutdown().await {
             tracing::warn!(error = chain(&error), "Raft's core panicked");
         }
@@ -110,7 +112,7 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
     let network =
         Network::new(endpoint.clone(), &log, log_reader.clone(), leadership_reader.clone());
     let acknowledgements = network.acknowledgements();
-    let raft = Raft::new(me, Arc::new(config), network, log.ahead_as(me), machine)
+    let raft = Raft::new(me, Arc::new(config), network.clone(), log.ahead_as(me), machine)
         .await
         .map_err(|error| core(&error))?;
     if let Some(founders) = founders {
@@ -126,7 +128,8 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
     let (stepping_down_writer, stepping_down) = watch::channel(false);
     let channels = WatchChannels {
         leadership: leadership_reader,
-        stall: stall.clone(),
+        stall,
+        latency: network.latency(),
         acknowledgements,
         log: log_reader,
         scrubber,
@@ -134,5 +137,5 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
     };
     let group =
         RaftGroup::new(me, raft, endpoint, state, channels).with_index_at_start(index_at_start);
-    Ok(RaftTask { group, leadership, stall, stepping_down })
+    Ok(RaftTask { group, leadership, network, stepping_down })
 }

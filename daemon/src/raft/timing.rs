@@ -1,18 +1,27 @@
-//! Timers and bounds of the Raft group, with their reasons.
+//! Timers and bounds of the Raft group, with their reasons. They are those of a LAN; [`super::latency`] stretches them.
 
 use std::time::Duration;
 
+use muster_storage::RaftRuntime;
 use muster_types::ClusterId;
 use openraft::{Config, SnapshotPolicy};
-
-use super::quorum::QuorumTimers;
 
 /// Heartbeat interval.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(180);
 
-/// Timeout of one append: a round trip and a write to the follower's disk. A later answer is lost, and the
-/// repetition adds to the load that delayed it. So this is as long as openraft allows: less than the lease.
-const APPEND_TIMEOUT: Duration = Duration::from_millis(440);
+/// Timeout of a small RPC. QUIC repeats lost packets and detects a dead peer, so an earlier retry only adds load.
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The lowest bandwidth that timeouts allow for, in bytes per second.
+const MIN_BANDWIDTH: u64 = 16 << 10;
+
+/// Size from which a message is a bulk transfer, in bytes. A smaller one fits QUIC's initial congestion window.
+pub(super) const BULK_BYTES: usize = 8 << 10;
+
+/// Returns the time that a timeout allows for the transfer of so many bytes.
+pub(super) const fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 / MIN_BANDWIDTH)
+}
 
 /// The minimum time that a follower waits after the lease before it starts an election.
 pub(super) const ELECTION_MIN: Duration = Duration::from_millis(250);
@@ -29,20 +38,17 @@ pub const SNAPSHOT_EVERY: u64 = 2000;
 /// Entries kept before a snapshot, so that a member that was away briefly needs no snapshot.
 const KEPT_ENTRIES: u64 = 500;
 
-/// Timers of the quorum watch.
-pub(super) const QUORUM_TIMERS: QuorumTimers = QuorumTimers { lease: ELECTION_MAX };
-
 /// openraft's configuration.
 pub(super) fn config(cluster: &ClusterId, snapshot_every: u64) -> Config {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: cluster.short(),
-        // `super::quorum_watch` sends heartbeats and `super::election` starts elections. Then openraft uses
-        // its three timers as the timeout of an append, that of a vote, and the lease.
+        // `super::quorum_watch` sends heartbeats and `super::election` starts elections. `super::network`
+        // limits the RPCs. Of openraft's three timers only the lease remains.
         enable_heartbeat: false,
         enable_elect: false,
-        heartbeat_interval: ms(APPEND_TIMEOUT),
-        election_timeout_min: ms(APPEND_TIMEOUT) + 1,
+        heartbeat_interval: ms(RaftRuntime::NO_APPEND_TIMEOUT),
+        election_timeout_min: ms(RaftRuntime::NO_VOTE_TIMEOUT),
         election_timeout_max: ms(ELECTION_MAX),
         install_snapshot_timeout: 30_000,
         // Fewer if they are large: a read of the log ends after 1 MiB, and a message holds 4 MiB.
