@@ -23,6 +23,7 @@ use super::codec::{decode, encode};
 use super::error::{GroupError, LocalRaftError};
 use super::group::RaftGroup;
 use super::retry::{LEADER_POLL_INTERVAL, LeaderRetry};
+use super::timing::BULK_BYTES;
 
 /// Timeout of a proposal or a read, including an election.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -103,7 +104,13 @@ impl RaftGroup {
             return self.propose_as_leader(command.clone()).await;
         }
         let request = ProposeRequest { command: encoded.to_vec() };
-        let reply = self.client(leader).propose(request).await?;
+        // A large command must not delay this node's replies to heartbeats.
+        let mut client = if encoded.len() < BULK_BYTES {
+            self.client(leader)
+        } else {
+            NodeClient::new(self.endpoint.bulk_channel(leader))
+        };
+        let reply = client.propose(request).await?;
         let ProposeReply { outcome, index } = reply.into_inner();
         match outcome {
             Some(propose_reply::Outcome::Applied(bytes)) => {

@@ -37,6 +37,8 @@ impl LeaderRetry {
     pub(super) fn new(group: &RaftGroup, limit: Duration) -> Self {
         let start = Instant::now();
         let metrics = group.raft.metrics();
+        // Without a leader the caller wants its answer in time.
+        let limit = if group.has_live_leader() { group.stretch(limit) } else { limit };
         let (deadline, rejection) = (start + limit, None);
         Self { group: group.clone(), metrics, start, deadline, has_failed: false, rejection }
     }
@@ -87,7 +89,7 @@ impl LeaderRetry {
     ) -> Result<Option<T>, GroupError> {
         self.has_failed = true;
         self.rejection = None;
-        let until = self.deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+        let until = self.deadline.min(Instant::now() + self.group.stretch(ATTEMPT_TIMEOUT));
         let mut metrics = self.metrics.clone();
         let deposed = async {
             // An error means that Raft has ended, which the attempt reports too.
