@@ -324,6 +324,8 @@ impl MembershipCheck {
             renew_reply::Reset::Reboot => Some(PowerAction::Reboot),
             renew_reply::Reset::PowerOff => Some(PowerAction::PowerOff),
         };
+        // A reply without a chain comes from a node without a leader. Its members and authorities may be outdated.
+        let is_usable = !reply.certificate_chain.is_empty() || self.needs_certificate();
         let is_known = trust.control_plane().any(|(id, _)| *id == peer);
         if !is_known && !has_certificate(trust, &session.peer(), reply.certificate_chain) {
             return None;
@@ -332,7 +334,7 @@ impl MembershipCheck {
         let is_left_behind = timeline < self.trust_store.timeline();
         match reply.outcome? {
             renew_reply::Outcome::Renewed(_) if is_left_behind => None,
-            renew_reply::Outcome::Renewed(admitted) => {
+            renew_reply::Outcome::Renewed(admitted) if is_usable => {
                 let mut membership = NodeMembership::from_admission(&admitted, self.role).ok()?;
                 let mut directory = with_control_plane(&trust.directory, &membership.directory());
                 if let Some(peer) = directory.get_mut(&peer) {
@@ -352,7 +354,7 @@ impl MembershipCheck {
                 Some(MembershipAnswer::Removed(Removal { timeline, reset: None }))
             }
             // After a move of all members none has a leader, so they must find each other by this.
-            renew_reply::Outcome::Refused(_) => {
+            renew_reply::Outcome::Refused(_) | renew_reply::Outcome::Renewed(_) => {
                 let mut directory = trust.directory.clone();
                 let known = directory.get_mut(&peer)?;
                 let is_news = !known.addresses.contains(&address);

@@ -3,6 +3,7 @@
 //! admits nodes.
 
 mod admission;
+mod late_founder;
 pub mod neighbours;
 mod own_token;
 mod redirect;
@@ -30,6 +31,7 @@ use tracing::debug;
 
 pub use admission::JoinLimiter;
 use admission::admission_reply;
+use late_founder::is_late_founder;
 pub use own_token::{TokenValidityCache, token_validity};
 pub use redirect::redirect_for;
 pub use rejections::{audit, rejection_queue};
@@ -153,6 +155,15 @@ impl HelloService {
         refuse_renewal(Reason::Removed, "this node was removed from the cluster")
     }
 
+    /// Certifies only a late founder. The reply lacks this node's certificate chain, which marks it as unconfirmed.
+    fn renew_without_leader(&self, state: &ClusterState, caller: &RpcCaller) -> RenewReply {
+        if !is_late_founder(state, &caller.node_id) {
+            return self.renew_reply(refuse_renewal(Reason::NotNow, ""), Timeline::default());
+        }
+        let outcome = Some(self.renew_member(state, caller));
+        RenewReply { timeline: state.timeline().0, outcome, ..RenewReply::default() }
+    }
+
     /// Adds the timeline, and this node's certificate chain for a caller that this cluster knows by its key.
     fn renew_reply(&self, outcome: renew_reply::Outcome, timeline: Timeline) -> RenewReply {
         let is_known = match &outcome {
@@ -183,6 +194,19 @@ async fn recent_state(group: &RaftGroup) -> Result<Arc<ClusterState>, Status> {
     })
 }
 
+/// Like [`recent_state`]. A late founder needs no leader to prove the founding token, which no revocation takes from it.
+async fn state_for_proof(
+    group: &RaftGroup,
+    caller: &RpcCaller,
+    token: &TokenId,
+) -> Result<Arc<ClusterState>, Status> {
+    recent_state(group).await.or_else(|error| {
+        let state = group.state();
+        let is_founding = state.birth().is_some_and(|birth| birth.token == *token);
+        if is_founding && is_late_founder(&state, &caller.node_id) { Ok(state) } else { Err(error) }
+    })
+}
+
 fn refuse_renewal(reason: Reason, message: &str) -> renew_reply::Outcome {
     renew_reply::Outcome::Refused(Refusal { reason: reason.into(), message: message.to_owned() })
 }
@@ -199,7 +223,7 @@ impl HelloHandler for HelloService {
             HelloStage::Removed => None,
             HelloStage::Forming => own(),
             HelloStage::ControlPlane(group, _) => {
-                let state = recent_state(&group).await?;
+                let state = state_for_proof(&group, caller, token).await?;
                 let now = clock::cluster_now(&state);
                 let known = state.provable_token(token, &caller.node_id, now);
                 known.map(|token| token.verifier.clone())
@@ -244,7 +268,7 @@ impl HelloHandler for HelloService {
         let AuthenticatedPeer { caller, token } = peer;
         Ok(match self.stage() {
             HelloStage::ControlPlane(group, _) => {
-                let state = recent_state(&group).await?;
+                let state = state_for_proof(&group, caller, token).await?;
                 let now = clock::cluster_now(&state);
                 state.provable_token(token, &caller.node_id, now).is_some()
                     || state.token(token).is_some_and(|t| t.status(now) == TokenStatus::UsedUp)
@@ -306,7 +330,10 @@ impl HelloHandler for HelloService {
             // A removal is final, so it needs no leader.
             HelloStage::ControlPlane(_, state) if state.is_removed(&caller.node_id) => Some(state),
             // A node that has lost its group may not know yet that the caller was removed.
-            HelloStage::ControlPlane(group, _) => group.recent_state().await.ok(),
+            HelloStage::ControlPlane(group, _) => match group.recent_state().await {
+                Ok(state) => Some(state),
+                Err(_) => return Ok(self.renew_without_leader(&group.state(), &caller)),
+            },
             // Reveals nothing of the cluster to an unauthenticated peer, not even hints.
             HelloStage::Other | HelloStage::Forming | HelloStage::Removed => None,
         };
