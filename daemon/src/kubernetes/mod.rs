@@ -8,6 +8,7 @@ pub mod manifest_files;
 mod manifests;
 mod network;
 mod nodes;
+mod saved_spec;
 mod secondary_address;
 mod source;
 mod unit;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use muster_config::KubernetesConfig;
 use muster_gossip::LivenessView;
+use muster_init::units::UnitName;
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{self, KubernetesApiClient};
@@ -32,7 +34,7 @@ use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::error::chain;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY};
 use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -41,10 +43,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
 use self::images::ImageImporter;
+use self::saved_spec::SavedSpec;
 use self::source::SpecSource;
 use self::unit::UnitController;
 use crate::health::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusWriter};
 use crate::machine::calls::NodeCalls;
+use crate::machine::unit_orders::UnitOrders;
 use crate::pki::kubernetes_keys::NodeKeys;
 use crate::process::tasks::CriticalTasks;
 use crate::rollout::disruptions::kubernetes::select_programs;
@@ -90,7 +94,13 @@ impl KubernetesController {
     pub async fn run(self, stop: CancellationToken) {
         let node = Arc::clone(&self.node_calls.status);
         let (file, config) = (self.file.clone(), self.config.clone());
-        let mut source = SpecSource::new(self.me, node, file, config, self.state_dir.clone());
+        let mut source = SpecSource::new(
+            self.me,
+            node,
+            file,
+            config,
+            &self.node_calls.disruptions.paths.state_dir,
+        );
         // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
         let (mut supervisors, mut controllers) =
             (CriticalTasks::default(), CriticalTasks::default());
@@ -106,7 +116,9 @@ impl KubernetesController {
         let (specs, keys) = (sender.subscribe(), source.keys.subscribe());
         let shared = Shared { host, specs, keys, balancer, nodes: WatchCache::default() };
         self.record_network(&shared.specs).await;
-        controllers.spawn("kubernetes-spec", follow_spec(source, sender, self.status.clone()));
+        let follow =
+            follow_spec(source, sender, self.status.clone(), self.node_calls.orders.clone());
+        controllers.spawn("kubernetes-spec", follow);
         self.start_controllers(&shared, &mut controllers);
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
         let runtime = shared
@@ -131,6 +143,10 @@ impl KubernetesController {
 
     async fn clean_up_if_removed(&self, host: &KubernetesHost, spec: &NodeSpec) {
         if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
+            let saved = SavedSpec::in_directory(&self.node_calls.disruptions.paths.state_dir);
+            if let Ok(Err(error)) = spawn_blocking(move || saved.delete()).await {
+                warn!(error = chain(&error), "cannot delete kubelet's saved certificates");
+            }
             for error in removal::clean_up(host, spec).await {
                 error!(error = chain(&error), "Kubernetes is not cleaned up; reboot this machine");
             }
@@ -224,7 +240,7 @@ impl KubernetesController {
         let (host, role) = (self.inspect_host(), self.node_calls.status.role);
         select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
         // The machine is checked while the cluster is not ready, too: its administrator learns of everything at once.
-        let spec = source.current().await;
+        let spec = source.first().await;
         let (network, address) = match &spec {
             Ok(spec) => (&spec.network, Some(spec.address)),
             Err(_) => (&self.file.network, self.status.reader().get(|node| node.local_address)),
@@ -355,7 +371,12 @@ async fn follow_spec(
     mut source: SpecSource,
     specs: watch::Sender<Arc<NodeSpec>>,
     status: StatusWriter,
+    orders: UnitOrders,
 ) {
+    let mut uses_saved = !source.has_new_keys();
+    if uses_saved {
+        warn!("no new certificates for Kubernetes yet; starting with the saved ones");
+    }
     loop {
         let current = source.current().await;
         let problem =
@@ -363,6 +384,15 @@ async fn follow_spec(
         status.set_kubernetes_waiting(BuiltinKubernetesService::Certificates, problem.as_deref());
         if let Ok(spec) = current {
             specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
+            // Only a start reads the authorities and the flags, which may have changed while this node was off.
+            if std::mem::take(&mut uses_saved) {
+                let units = [KUBELET, PROXY].map(UnitName::new).into_iter();
+                units
+                    .filter(|unit| !orders.watch(*unit).get().is_stopped)
+                    .for_each(|unit| orders.restart(unit));
+            }
+            let spec = Arc::clone(&specs.borrow());
+            source.save(&spec).await;
         }
         source.wait(if problem.is_some() { RETRY_DELAY } else { RESYNC_INTERVAL }).await;
     }

@@ -2,7 +2,7 @@
 //! asks a control-plane node.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,15 +27,21 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::saved_spec::SavedSpec;
 use super::secondary_address::SecondaryAddressPreference;
 use crate::config::agreed;
 use crate::health::node_status::NodeStatusProvider;
 use crate::pki::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
 use crate::process::clock;
 use crate::raft::RaftGroup;
+use crate::startup::state_dir::StateDir;
 
 /// Time limit for a control-plane node to answer a worker.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for which a starting worker waits for new certificates, before it uses the saved ones. A removed node learns of
+/// its removal meanwhile.
+const SAVED_SPEC_DELAY: Duration = Duration::from_secs(10);
 
 /// The addresses and the additional names that certificates are issued for. Each address has the result of
 /// [`is_claimed`]: kubelet's certificate lacks it until it is free.
@@ -53,6 +59,10 @@ pub(super) struct SpecSource {
     secondary_address: Option<IpAddr>,
     preference: SecondaryAddressPreference,
     state_dir: PathBuf,
+    saved: SavedSpec,
+    /// The last spec that this process has tried to save.
+    last_saved: Option<NodeSpec>,
+    created: Instant,
     pub(super) keys: watch::Sender<Option<NodeKeys>>,
 }
 
@@ -62,8 +72,9 @@ impl SpecSource {
         node: Arc<NodeStatusProvider>,
         file: KubernetesConfig,
         config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
-        state_dir: PathBuf,
+        node_dir: &Path,
     ) -> Self {
+        let state_dir = StateDir::kubernetes_in(node_dir);
         Self {
             me,
             node,
@@ -76,7 +87,56 @@ impl SpecSource {
                 &state_dir,
             )),
             state_dir,
+            saved: SavedSpec::in_directory(node_dir),
+            last_saved: None,
+            created: Instant::now(),
             keys: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the spec to start with: the current one, or else a worker's saved one.
+    pub(super) async fn first(&mut self) -> Result<NodeSpec, String> {
+        let current = self.current().await;
+        let may_fall_back = self.node.role == Role::Worker
+            && !self.has_new_keys()
+            && self.created.elapsed() >= SAVED_SPEC_DELAY;
+        match self.node.status.get(|node| node.local_address) {
+            Some(address) if current.is_err() && may_fall_back => {
+                let saved = self.saved.clone();
+                let read = spawn_blocking(move || saved.read(address, clock::now())).await;
+                read.ok().flatten().map_or(current, Ok)
+            }
+            _ => current,
+        }
+    }
+
+    /// Returns true once this process has got certificates.
+    pub(super) fn has_new_keys(&self) -> bool {
+        self.keys.borrow().is_some()
+    }
+
+    /// Saves a worker's spec for its next start. Of a configuration on trial it saves the flags from before.
+    pub(super) async fn save(&mut self, spec: &NodeSpec) {
+        if self.node.role != Role::Worker {
+            return;
+        }
+        let mut spec = spec.clone();
+        if let Some(fallback) =
+            self.config.borrow().as_ref().and_then(|config| config.fallback.as_ref())
+        {
+            let Ok(before) = agreed::of_files(&fallback.files) else { return };
+            spec.flags = before.settings(&self.node.name, self.node.role).kubernetes.flags;
+        }
+        if self.last_saved.as_ref() == Some(&spec) {
+            return;
+        }
+        self.last_saved = Some(spec.clone());
+        let saved = self.saved.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || saved.write(spec)).await {
+            warn!(
+                error = chain(&error),
+                "cannot save kubelet's certificates; its next start may need a quorum"
+            );
         }
     }
 

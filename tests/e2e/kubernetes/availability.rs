@@ -13,7 +13,7 @@ use muster_tests::lab::{AddressFamilies, Lab, inside};
 use muster_tests::recovery::{confirm, plan_at};
 use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, exclusive_scenario, report};
 use muster_types::kubernetes::API_SERVER_PORT;
-use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT};
+use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT};
 use serde_json::Value;
 
 use super::kubectl::{Kubectl, Pod, until_ready, until_shown};
@@ -55,6 +55,7 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
             return no_request_fails_during_a_rotation(&mut cluster);
         }
 
+        a_rebooted_worker_needs_only_an_api_server(lab, &mut cluster, &embedded)?;
         endpoint::a_distant_version_does_not_join(&cluster, &embedded, "cp-3")?;
         names_and_writes_are_served_while_a_node_dies(lab, &mut cluster, &embedded)?;
         status::shows_a_lost_node(&cluster)?;
@@ -82,6 +83,37 @@ fn a_workload_is_served_through_restarts_of_the_api_and_power_cuts() {
         images::a_node_fetches_the_archive_that_it_missed(&cluster)?;
         one_control_plane_node_continues(&mut cluster, &embedded)
     });
+}
+
+/// Blocks Muster's own port between all machines. etcd and the API servers still serve.
+fn a_rebooted_worker_needs_only_an_api_server(
+    lab: &Lab,
+    cluster: &mut LabCluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    for from in cluster.nodes.values() {
+        for to in cluster.nodes.values() {
+            lab.block_port(&from.host, &to.host, &format!("udp dport {DEFAULT_PORT}"))?;
+        }
+    }
+    cluster.reboot("worker-1")?;
+    let worker = &cluster.node("worker-1").host;
+    let boot_id = std::fs::read_to_string(worker.dir().join("boot_id"))?;
+    kubectl.until("get node worker-1 -o jsonpath={.status.nodeInfo.bootID}", boot_id.trim())?;
+    kubectl.until_nodes("True True True True")?;
+    let (saved, kubelet) = (
+        eventually("the saved certificates", || certificates(cluster, "worker-1"))?,
+        pid(worker, "kubelet")?,
+    );
+    lab.heal()?;
+    eventually("a kubelet with new certificates", || {
+        ensure!(
+            certificates(cluster, "worker-1")?.is_disjoint(&saved)
+                && pid(worker, "kubelet")? != kubelet
+        );
+        Ok(())
+    })?;
+    cluster.until_healthy()
 }
 
 /// Returns the option with the node's addresses, from the running kubelet.
