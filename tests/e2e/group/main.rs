@@ -2,6 +2,7 @@
 
 mod absent_workers;
 mod addresses;
+mod any_majority;
 mod bad_releases;
 mod clocks;
 mod copied_members;

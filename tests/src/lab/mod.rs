@@ -8,6 +8,7 @@ mod inside;
 mod mounts;
 mod nat;
 mod process;
+mod slow;
 mod traffic;
 
 use std::path::{Path, PathBuf};
