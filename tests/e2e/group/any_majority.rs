@@ -43,7 +43,7 @@ fn late_founder(lab: &Lab, fail_point: &str) -> Result<()> {
     let log = cluster.node("worker-1").host.dir().join("musterd.log");
     eventually("the refusal of a new node", || {
         let text = std::fs::read_to_string(&log)?;
-        ensure!(text.contains("UNDECIDED"), "{text}");
+        ensure!(text.contains("no contact with a leader"), "{text}");
         Ok(())
     })?;
 
