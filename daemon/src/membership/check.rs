@@ -324,8 +324,10 @@ impl MembershipCheck {
             renew_reply::Reset::Reboot => Some(PowerAction::Reboot),
             renew_reply::Reset::PowerOff => Some(PowerAction::PowerOff),
         };
-        // A reply without a chain comes from a node without a leader. Its members and authorities may be outdated.
-        let is_usable = !reply.certificate_chain.is_empty() || self.needs_certificate();
+        // A node without a leader answers a founder without a chain. Its members and authorities may be outdated.
+        let is_usable = self.role == Role::Worker
+            || !reply.certificate_chain.is_empty()
+            || self.needs_certificate();
         let is_known = trust.control_plane().any(|(id, _)| *id == peer);
         if !is_known && !has_certificate(trust, &session.peer(), reply.certificate_chain) {
             return None;
