@@ -81,7 +81,7 @@ prerequisites() {
   step 'prerequisites' deploy/prerequisites.sh \
     age etcd-server etcd-client minisign openssl iproute2 nftables strace util-linux gcc libc6-dev procps \
     e2fsprogs mount curl faketime nmap ngtcp2-client bind9-dnsutils git python3-venv zsh fish jq socat \
-    docker-registry vde-switch vde-wirefilter
+    docker-registry
   step 'etcd 3.5' unpack_packages trixie target/etcd-3.5 etcd-server etcd-client
   step 'Kubernetes' deploy/kubernetes/prepare.sh
   step 'Python client' tests/python-client.sh
