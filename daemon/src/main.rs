@@ -9,7 +9,7 @@ use clap::Parser;
 use muster_types::error::chain;
 use musterd::membership::node_reset;
 use musterd::node::compose::{self, ShutdownReason};
-use musterd::pki::operator_reset::{self, Reset};
+use musterd::pki::operator_reset;
 use musterd::process::allocator;
 use musterd::process::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
 use musterd::process::core_dump;
@@ -17,6 +17,7 @@ use musterd::process::fatal::FatalError;
 use musterd::process::log_output::LogOutput;
 use musterd::process::open_files;
 use musterd::process::restart::CurrentExecutable;
+use musterd::startup::migration;
 use musterd::startup::node_paths::config_dir;
 use musterd::startup::prepare::{self, StartupBlocker};
 use tokio::signal::unix::{SignalKind, signal};
@@ -87,8 +88,8 @@ fn run(outputs: &Outputs) -> Exit {
             "cannot disable core dumps; a crash may write keys to disk"
         );
     }
-    if let Some(MusterdCommand::Operator(OperatorCommand::Reset(reset))) = &args.command {
-        return Exit::Code(reset_operators(reset, &args, outputs));
+    if let Some(command) = &args.command {
+        return Exit::Code(run_command(command, &args, outputs));
     }
     let stop = start(&args, &outputs.kept).or_else(|fatal| match fatal {
         FatalError::Removed(state_dir) if !args.check => {
@@ -107,10 +108,19 @@ fn run(outputs: &Outputs) -> Exit {
     }
 }
 
-/// Runs `operator reset`, which starts no node.
-fn reset_operators(reset: &Reset, args: &Args, outputs: &Outputs) -> ExitCode {
-    let state_dir = prepare::state_dir(args);
-    match state_dir.and_then(|state_dir| operator_reset::run(reset, &state_dir)) {
+/// Runs a command for the console, which starts no node.
+fn run_command(command: &MusterdCommand, args: &Args, outputs: &Outputs) -> ExitCode {
+    let result = prepare::state_dir(args).and_then(|state_dir| match command {
+        MusterdCommand::Operator(OperatorCommand::Reset(reset)) => {
+            migration::check(&state_dir)?;
+            operator_reset::run(reset, &state_dir)
+        }
+        MusterdCommand::Migrate if args.check => Err(FatalError::Machine(
+            "`migrate` has no --check; `musterd --check` reports whether it is needed".to_owned(),
+        )),
+        MusterdCommand::Migrate => migration::run(&state_dir),
+    });
+    match result {
         Ok(message) => {
             outputs.stderr.print(&format!("musterd: {message}"));
             ExitCode::SUCCESS

@@ -62,6 +62,11 @@ pub enum MusterdCommand {
     /// Repair the access of operators
     #[command(subcommand)]
     Operator(OperatorCommand),
+    /// Convert a state directory that the first release (b9955d2) wrote
+    ///
+    /// Stop musterd on all nodes, run this on each, then start them. The original is kept in
+    /// before-migration in the state directory. It is safe to repeat, also after an interruption.
+    Migrate,
 }
 
 #[derive(Debug, Clone, Subcommand)]

@@ -1,5 +1,6 @@
 //! The start of a node: its checks, ports, paths and state directory.
 
+pub mod migration;
 pub mod node_paths;
 pub mod ports;
 pub mod prepare;

@@ -192,6 +192,7 @@ fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
             point.display()
         )));
     }
+    super::migration::check(path)?;
     StateDir::check(path).map_err(StartupBlocker::Fatal)
 }
 
