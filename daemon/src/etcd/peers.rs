@@ -29,10 +29,13 @@ pub async fn run(group: RaftGroup, etcd: EtcdUnit, own: StatusReader, stop: Canc
     let mut members = BTreeMap::new();
     loop {
         let state = states.borrow_and_update().clone();
-        members.extend(state.etcd_peers().filter_map(|(peer, address)| {
+        for (peer, address) in state.etcd_peers() {
             let node = state.etcd().nodes().find(|(_, plan)| plan.peer == *peer).map(|(id, _)| *id);
-            Some((peer.host()?, EtcdPeerRoute { name: peer.name.clone(), address, node }))
-        }));
+            let route = EtcdPeerRoute { name: peer.name.clone(), address, node };
+            members.extend(peer.host().map(|host| (host, route.clone())));
+            // After `musterd migrate`, the peer URLs are addresses until the leader has replaced them.
+            members.insert(address, route);
+        }
         let source = own.get(|node| node.local_address);
         etcd.set_peers(EtcdPeerRoutes { source, members: members.clone() });
         drop(state);
