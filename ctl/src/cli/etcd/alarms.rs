@@ -36,7 +36,7 @@ impl Alarms {
             })
             .await?
         } else {
-            let (what, message) = ("list etcd's alarms", EtcdAlarmsRequest {});
+            let (what, message) = ("list etcd's alarms", EtcdAlarmsRequest::default());
             api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
                 client.etcd_alarms(request).await
             })

@@ -105,7 +105,7 @@ async fn save(
 async fn warn_of_corruption(api: &ApiClient) {
     let mut api = api.clone();
     api.set_timeout(api.timeout().min(ALARMS_TIMEOUT));
-    let (what, request) = ("list etcd's alarms", EtcdAlarmsRequest {});
+    let (what, request) = ("list etcd's alarms", EtcdAlarmsRequest::default());
     let reply = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
         client.etcd_alarms(request).await
     });

@@ -203,9 +203,14 @@ impl OperatorContext {
 
     pub(super) async fn etcd_alarms(
         &self,
-        _: &CallContext,
-        _: wire::EtcdAlarmsRequest,
+        caller: &CallContext,
+        request: wire::EtcdAlarmsRequest,
     ) -> Result<wire::EtcdAlarmsReply, Status> {
+        if request.disarm {
+            let method = muster_messages::OperatorMethod::EtcdDisarm;
+            super::access::check(&self.group, &caller.key, method, caller.node.as_deref())?;
+            return self.etcd_disarm(caller, wire::EtcdDisarmRequest::default()).await;
+        }
         self.alarms().await
     }
 
