@@ -42,7 +42,11 @@ impl OperatorCredentials {
     /// Reads the context on the operator's machine, after the first contact.
     pub fn of(cluster: &LabCluster) -> Result<Self> {
         cluster.ctl(&["members"])?.success().context("the first contact of musterctl")?;
-        let context = cluster.context();
+        Self::read(&cluster.context())
+    }
+
+    /// Reads a context that has pinned its cluster.
+    pub fn read(context: &std::path::Path) -> Result<Self> {
         let read = |name: &str| {
             let path = context.join(name);
             std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_structure::contract::ProtoContract;
 use muster_structure::workspace;
 
-/// Set to accept the present contract as the released one.
+/// Set to add the new lines of the present contract to the released one.
 const BLESS: &str = "MUSTER_BLESS";
 
 fn released_file() -> PathBuf {
@@ -23,9 +23,6 @@ const HEAD: &str = "\
 #[test]
 fn the_contract_still_says_what_was_released() -> Result<()> {
     let contract = ProtoContract::compile(&workspace().join("proto/messages/proto"))?;
-    if std::env::var_os(BLESS).is_some() {
-        fs::write(released_file(), format!("{HEAD}{}", contract.to_text()))?;
-    }
     let text = fs::read_to_string(released_file()).context("read tests/compat/contract.txt")?;
     let released = ProtoContract::parse(&text);
     ensure!(released.len() > 100, "the released contract has only {} lines", released.len());
@@ -33,10 +30,12 @@ fn the_contract_still_says_what_was_released() -> Result<()> {
     ensure!(
         broken.is_empty(),
         "the .proto files break the released contract; these lines do not hold any more:\n  {}\n\
-         add new fields and calls instead; only before the first release: {BLESS}=1 cargo test \
-         --locked --workspace --test structure contract",
+         add new fields and calls instead",
         broken.join("\n  ")
     );
+    if std::env::var_os(BLESS).is_some() {
+        fs::write(released_file(), format!("{HEAD}{}", contract.to_text()))?;
+    }
     Ok(())
 }
 
