@@ -9,7 +9,9 @@ use crate::ctl::binary;
 /// Version of `musterd`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DaemonVersion {
-    /// The one before, from the history of the repository.
+    /// The first release, whose state needs `musterd migrate`.
+    First,
+    /// The last release, from the history of the repository.
     Previous,
     #[default]
     Current,
@@ -20,23 +22,28 @@ pub enum DaemonVersion {
 impl DaemonVersion {
     /// Returns the path of its `musterd`.
     pub fn musterd(self) -> Result<PathBuf> {
-        self.program("musterd", "tests/other-versions.sh")
+        self.program("musterd")
     }
 
     /// Returns the path of its `musterctl`. The next version has none.
     pub fn musterctl(self) -> Result<PathBuf> {
-        self.program("musterctl", "tests/other-versions.sh --with-musterctl")
+        self.program("musterctl")
     }
 
-    fn program(self, name: &str, build: &str) -> Result<PathBuf> {
+    fn program(self, name: &str) -> Result<PathBuf> {
         let folder = match self {
+            Self::First => "first",
             Self::Previous => "previous",
             Self::Current => return binary(name),
             Self::Next => "next",
         };
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target");
         let path = target.join(folder).join("debug").join(name);
-        ensure!(path.exists(), "{} is missing: run {build}", path.display());
+        ensure!(
+            path.exists(),
+            "{} is missing: run tests/other-versions.sh {folder}",
+            path.display()
+        );
         Ok(path)
     }
 }

@@ -209,6 +209,33 @@ mod tests {
         assert!(json["peers"]["x"]["y"][0][NEW_FIELD].is_object());
     }
 
+    /// Blessing rewrites the contract, and writes a deleted sample anew. The history has the released ones.
+    #[test]
+    fn the_released_contract_and_samples_have_lost_no_line() {
+        let release = include_str!("../versions.txt").lines().last().unwrap();
+        let git = |args: &[&str]| {
+            let mut git = std::process::Command::new("git");
+            git.args(["-c", "safe.directory=*", "-C", env!("CARGO_MANIFEST_DIR")]);
+            let output = git.args(args).output().unwrap();
+            assert!(output.status.success(), "this needs the repository's history: {output:?}");
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        };
+        let diff =
+            ["diff", "--name-only", "--relative", "--no-renames", "--diff-filter=a", release];
+        for name in git(&[&diff[..], &["--", "contract.txt", "samples"]].concat()).lines() {
+            let lists = ["contract.txt", "samples/messages/", "samples/config-"];
+            assert!(
+                lists.iter().any(|list| name.starts_with(list)),
+                "{name} is released: restore it"
+            );
+            let present = String::from_utf8(sample(&format!("../{name}"))).unwrap();
+            let present: std::collections::BTreeSet<_> = present.lines().collect();
+            for line in git(&["show", &format!("{release}:./{name}")]).lines() {
+                assert!(line.starts_with('#') || present.contains(line), "{name} has lost: {line}");
+            }
+        }
+    }
+
     #[test]
     #[should_panic(expected = "does not write")]
     fn another_encoding_than_the_sample_fails() {

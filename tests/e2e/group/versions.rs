@@ -37,16 +37,39 @@ const EVERYDAY: [(&str, &str); 14] = [
     ("restart --dry-run", "cp-3"),
 ];
 
+/// Runs a line with the `musterctl` of a version, and one node as its endpoint.
+pub(super) fn ctl_of(
+    cluster: &LabCluster,
+    client: DaemonVersion,
+    through: &str,
+    line: &str,
+) -> Result<CommandOutput> {
+    let (mut command, home) =
+        (cluster.operator.client(client.musterctl()?), cluster.operator.dir());
+    command
+        .args(line.split(' '))
+        .args(["--endpoint", &cluster.node(through).host.ip().to_string()]);
+    output_of(command.env("MUSTER_CONFIG", home.join("contexts")).env("HOME", home))
+}
+
+/// Returns the last log entry at which all nodes had the same state, as they have logged it.
+pub(super) fn last_agreement(cluster: &LabCluster) -> Result<u64> {
+    let mut last = 0;
+    let logs = cluster.nodes.values().map(|node| node.host.dir().join("musterd.log"));
+    for path in logs.filter(|path| path.exists()) {
+        let log = std::fs::read_to_string(path)?;
+        let lines = log.lines().filter(|line| line.contains("have the same state"));
+        let indices = lines.filter_map(|line| line.rsplit_once("index=")?.1.parse().ok());
+        last = indices.fold(last, u64::max);
+    }
+    Ok(last)
+}
+
 /// Runs the everyday commands with the `musterctl` of a version, and one node as its endpoint.
-fn operate(cluster: &LabCluster, client: DaemonVersion, through: &str) -> Result<()> {
-    let (program, home) = (client.musterctl()?, cluster.operator.dir());
-    let endpoint = cluster.node(through).host.ip().to_string();
+pub(super) fn operate(cluster: &LabCluster, client: DaemonVersion, through: &str) -> Result<()> {
     for (line, text) in EVERYDAY {
         eventually(&format!("`{line}` of {client:?} through {through}"), || {
-            let mut command = cluster.operator.command(&program);
-            command.args(line.split(' ')).args(["--endpoint", &endpoint]);
-            command.env("MUSTER_CONFIG", home.join("contexts")).env("HOME", home);
-            let CommandOutput { code, out, err } = output_of(&mut command)?;
+            let CommandOutput { code, out, err } = ctl_of(cluster, client, through, line)?;
             let is_shown = out.contains(text) || err.contains(text);
             ensure!(code == Some(0) && is_shown, "exit code {code:?}, no {text:?}: {out}{err}");
             Ok(())
@@ -71,7 +94,7 @@ fn assert_lacks_call(cluster: &LabCluster, node: &str) -> Result<()> {
 }
 
 /// Finishes the upgrade as an operator who has confirmed a level. Returns the text of a refusal.
-fn finish_with(cluster: &LabCluster, confirmed_level: u32) -> Result<Option<String>> {
+pub(super) fn finish_with(cluster: &LabCluster, confirmed_level: u32) -> Result<Option<String>> {
     let credentials = OperatorCredentials::of(cluster)?;
     let address = cluster.node("cp-1").host.address();
     eventually("an answer to the raise", || {
@@ -86,9 +109,9 @@ fn finish_with(cluster: &LabCluster, confirmed_level: u32) -> Result<Option<Stri
 }
 
 /// Cluster of three nodes under load, whose versions change.
-struct Upgrade {
-    cluster: LabCluster,
-    clients: WorkloadClients,
+pub(super) struct Upgrade {
+    pub(super) cluster: LabCluster,
+    pub(super) clients: WorkloadClients,
 }
 
 impl Upgrade {
@@ -113,24 +136,20 @@ impl Upgrade {
 
     /// Restarts a node with this version, as an operator does. Waits until all nodes have compared their
     /// states since then.
-    fn install(&mut self, name: &str, version: DaemonVersion) -> Result<()> {
+    pub(super) fn install(&mut self, name: &str, version: DaemonVersion) -> Result<()> {
         self.cluster.stop(name)?;
-        let before = self.last_agreement()?;
+        let before = last_agreement(&self.cluster)?;
         self.cluster.node_mut(name).version = version;
         self.cluster.start(name)?;
         self.cluster.until_healthy()?;
-        // The previous version does not log it.
-        if self.cluster.nodes.values().all(|node| node.version == DaemonVersion::Previous) {
-            return Ok(());
-        }
-        until("all nodes to have the same state", HEALTHY, || match self.last_agreement() {
+        until("all nodes to have the same state", HEALTHY, || match last_agreement(&self.cluster) {
             Ok(now) if now > before => Ok(()),
             seen => Err(format!("{seen:?}, before the start of {name} {before}")),
         })
     }
 
     /// Applies a new configuration, and waits until every node has it.
-    fn configure_through(&self, node: &str) -> Result<()> {
+    pub(super) fn configure_through(&self, node: &str) -> Result<()> {
         let status = || self.cluster.ctl_at(node, &["config", "status", "-o", "json"])?.json();
         let patch = format!("machine: {{nodeLabels: {{after: v{}}}}}", status()?["version"]);
         eventually("a new version", || {
@@ -143,20 +162,8 @@ impl Upgrade {
         })
     }
 
-    /// Returns the last log entry at which all nodes had the same state, as they have logged it.
-    fn last_agreement(&self) -> Result<u64> {
-        let mut last = 0;
-        for node in self.cluster.nodes.values() {
-            let log = std::fs::read_to_string(node.host.dir().join("musterd.log"))?;
-            let lines = log.lines().filter(|line| line.contains("have the same state"));
-            let indices = lines.filter_map(|line| line.rsplit_once("index=")?.1.parse().ok());
-            last = indices.fold(last, u64::max);
-        }
-        Ok(last)
-    }
-
     /// Ends the load, and checks that it noticed nothing.
-    fn finish(self) -> Result<()> {
+    pub(super) fn finish(self) -> Result<()> {
         let history = self.clients.finish()?;
         run::has_enough(&history).map_err(|few| anyhow!("too few operations to check: {few}"))?;
         let violations = invariants::check(&history);
@@ -181,30 +188,6 @@ fn upgrade_and_return(order: [usize; 3]) {
                 }
             }
         }
-        upgrade.finish()
-    });
-}
-
-#[test]
-fn a_cluster_of_the_previous_version_is_raised_to_the_present_level_under_load() {
-    scenario("raise", |lab| {
-        let mut upgrade = Upgrade::founded(lab, DaemonVersion::Previous)?;
-        for name in upgrade.names()? {
-            upgrade.install(&name, DaemonVersion::Current)?;
-        }
-        // A recent commit as the previous version has that level from the start.
-        let version = eventually("the level", || upgrade.cluster.run("version -o json")?.json())?;
-        let is_raised = version["featureLevels"]["current"] == 4;
-        let refusal = finish_with(&upgrade.cluster, 3)?;
-        ensure!(is_raised || refusal.is_some(), "level 4 was enabled unconfirmed");
-        eventually("the raise", || {
-            let finished = upgrade.cluster.run("upgrade finish --yes -o json")?.json()?;
-            ensure!(finished["featureLevel"] == 4, "{finished}");
-            Ok(())
-        })?;
-        upgrade.configure_through("cp-1")?;
-        // It applies the entries of both levels again, and compares its state.
-        upgrade.install("cp-2", DaemonVersion::Current)?;
         upgrade.finish()
     });
 }
@@ -276,7 +259,7 @@ impl Upgrade {
         self.cluster.ctl_at(newer, &revoke)?.success()?;
         // To revoke it again is the command to delete it.
         let refused = self.cluster.ctl_at(newer, &revoke)?.failure(1)?;
-        ensure!(refused.contains("needs feature level 5 and the cluster uses 4"), "{refused}");
+        ensure!(refused.contains("needs feature level 6 and the cluster uses 5"), "{refused}");
         ensure!(refused.contains("musterctl upgrade finish"), "{refused}");
         Ok(id.to_owned())
     }
@@ -297,7 +280,7 @@ fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_return
         let revoked = upgrade.assert_not_enabled(newer)?;
         let refused = upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.failure(1)?;
         ensure!(refused.contains(&format!("needs a newer musterd on {older}")), "{refused}");
-        let unconfirmed = finish_with(&upgrade.cluster, 4)?.unwrap_or_default();
+        let unconfirmed = finish_with(&upgrade.cluster, 5)?.unwrap_or_default();
         ensure!(unconfirmed.contains("needs a newer musterd"), "{unconfirmed}");
 
         upgrade.install(older, DaemonVersion::Next)?;
@@ -341,10 +324,10 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         cluster.start_all()?;
         cluster.until_shown("version", "musterctl upgrade finish")?;
         // The bug: if the last node reported its version just before the call, the level rose without a question.
-        let refusal = finish_with(&cluster, 4)?.context("level 5 was enabled unconfirmed")?;
+        let refusal = finish_with(&cluster, 5)?.context("level 6 was enabled unconfirmed")?;
         ensure!(refusal.contains("was not confirmed"), "{refusal}");
         cluster.kill("cp-3")?;
-        let refusal = finish_with(&cluster, 5)?;
+        let refusal = finish_with(&cluster, 6)?;
         ensure!(refusal.is_none(), "{refusal:?}");
         eventually("a later entry", || cluster.run("etcd defrag -n cp-1")?.success())?;
         cluster.node_mut("cp-3").version = DaemonVersion::Current;
@@ -364,7 +347,7 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
         let status = process.wait_exit(HEALTHY)?;
         let log = std::fs::read_to_string(process.log())?;
-        let reason = "this node cannot join: the cluster uses feature level 5";
+        let reason = "this node cannot join: the cluster uses feature level 6";
         ensure!(status.code() == Some(78) && log.contains(reason), "{status}: {log}");
         Ok(())
     });
