@@ -2,7 +2,7 @@
 //! replicated state, on control-plane nodes only.
 //!
 //! All are ECDSA P-256, which every TLS library verifies: the clients of etcd, of Kubernetes and of the
-//! operator API are written in many languages.
+//! operator API are written in many languages. Only a migrated cluster has an Ed25519 machine authority.
 
 mod import;
 mod service_account;
@@ -171,6 +171,10 @@ impl Authority {
     /// End of its validity.
     pub fn not_after(&self) -> SystemTime {
         self.validity.not_after
+    }
+
+    pub(crate) fn algorithm(&self) -> KeyAlgorithm {
+        self.key.public().algorithm
     }
 
     pub(crate) fn validity(&self) -> ValidityPeriod {

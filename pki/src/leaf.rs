@@ -48,14 +48,19 @@ impl From<PublicKey> for SubjectKey {
     }
 }
 
-/// An ECDSA P-256 key pair for a leaf; wiped when dropped, never printed.
+/// A key pair for a leaf; wiped when dropped, never printed.
 #[derive(Debug, Clone)]
 pub struct KeyPair(PrivateKey);
 
 impl KeyPair {
-    /// Generates a new key pair from the kernel's randomness.
+    /// Generates a new ECDSA P-256 key pair from the kernel's randomness.
     pub fn generate() -> Self {
         Self(PrivateKey::generate(KeyAlgorithm::P256))
+    }
+
+    /// Generates a key pair with the algorithm of an authority's key.
+    pub(crate) fn generate_like(authority: &Authority) -> Self {
+        Self(PrivateKey::generate(authority.algorithm()))
     }
 
     pub fn public(&self) -> SubjectKey {

@@ -42,7 +42,8 @@ impl fmt::Debug for ServerCertificate {
 impl ServerCertificate {
     /// Issues one for a new key.
     pub fn issue(machine: &Authority, now: SystemTime) -> Result<Self, IssueError> {
-        let key = KeyPair::generate();
+        // The clients of a migrated cluster may support only Ed25519.
+        let key = KeyPair::generate_like(machine);
         let leaf = issue(machine, &CertificateProfile::OperatorApi, &key.public(), now)?;
         let certified = key.certified(&leaf);
         Ok(Self { leaf, certified })
