@@ -29,7 +29,9 @@ const FOUNDERS: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 /// Repeats a line of the first `musterctl` until it succeeds, and returns its JSON.
 fn old(cluster: &LabCluster, line: &str) -> Result<Value> {
     let line = format!("{line} -o json");
-    eventually(&line, || ctl_of(cluster, DaemonVersion::First, "cp-1", &line)?.json())
+    let (node, _) =
+        cluster.nodes.iter().find(|(_, node)| node.process.is_some()).context("none runs")?;
+    eventually(&line, || ctl_of(cluster, DaemonVersion::First, node, &line)?.json())
 }
 
 fn new(cluster: &LabCluster, line: &str) -> Result<Value> {
@@ -121,48 +123,81 @@ fn until_replicas_agree(cluster: &LabCluster) -> Result<()> {
     })
 }
 
+/// Checks the refusal before a migration, the copy, and a repetition.
+fn assert_migrates(cluster: &mut LabCluster, name: &str) -> Result<()> {
+    let dir = state_dir(cluster, name);
+    let original = files(&dir)?;
+    for args in [&[][..], &["--check"]] {
+        let refusal = musterd(cluster, name, args)?.failure(78)?;
+        ensure!(refusal.contains("older") && refusal.contains("musterd migrate"), "{refusal}");
+    }
+    migrate(cluster, name)?;
+    ensure!(files(&dir.join("before-migration"))? == original, "the copy of {name} differs");
+    let migrated = files(&dir)?;
+    migrate(cluster, name)?;
+    ensure!(files(&dir)? == migrated, "a repetition has changed {name}");
+    Ok(())
+}
+
+/// Revokes a token on the first release. Its reply has other types than the present one.
+async fn revoke(channel: tonic::transport::Channel, id: &str) -> Result<()> {
+    let request = tonic::Request::new(RevokeTokenRequest { id: id.to_owned() });
+    let path = PathAndQuery::from_static("/muster.operator.v1.Operator/RevokeToken");
+    let mut client = Grpc::new(channel);
+    client.ready().await?;
+    client.unary::<_, (), _>(request, path, ProstCodec::default()).await?;
+    Ok(())
+}
+
+/// Cuts the leader off and kills it. Unless its lease ends first, its log ends with a revocation that no other node
+/// has. Returns the founders, that one first.
+fn depose_leader(lab: &Lab, cluster: &mut LabCluster) -> Result<[&'static str; 3]> {
+    let token = old(cluster, "token create --role worker")?;
+    let id = token["details"]["id"].as_str().context("no id")?;
+    let (mut names, members) = (FOUNDERS, old(cluster, "members")?);
+    names.sort_by_key(|name| members["leader"] != *name);
+    let [leader, others @ ..] = names.map(|name| &cluster.node(name).host);
+    let credentials = OperatorCredentials::read(&cluster.context())?;
+    lab.partition(&[leader], &others)?;
+    inside(&cluster.operator, || async {
+        let call = revoke(credentials.channel(leader.address()).await?, id);
+        let reply = tokio::time::timeout(std::time::Duration::from_secs(1), call).await;
+        ensure!(!matches!(reply, Ok(Ok(()))), "acknowledged without a majority");
+        Ok(())
+    })?;
+    cluster.kill(names[0])?;
+    lab.heal()?;
+    Ok(names)
+}
+
 #[test]
 fn a_cluster_whose_logs_differ_keeps_everything_and_grows() {
     scenario("migration", |lab| {
         let members = ["cp-1", "cp-2", "cp-3", "worker-1"];
         let mut cluster = found(lab, &ClusterPlan::of(4).expect(3).workers(1), &members)?;
         cluster.etcd_put("early", "1")?;
-        cluster.kill("cp-3")?;
+        let [deposed, second, forgotten] = depose_leader(lab, &mut cluster)?;
         // Only two nodes have these.
         let token = old(&cluster, "token create --role control-plane --description late")?;
         eventually("a write", || cluster.etcd_put("late", "2"))?;
         let before = records(|line| old(&cluster, line))?;
-        cluster.kill("cp-2")?;
-        cluster.stop("cp-1")?;
-        cluster.stop("worker-1")?;
+        cluster.kill(second)?;
 
-        for name in members {
-            let dir = state_dir(&cluster, name);
-            let original = files(&dir)?;
-            for args in [&[][..], &["--check"]] {
-                let refusal = musterd(&cluster, name, args)?.failure(78)?;
-                ensure!(
-                    refusal.contains("older") && refusal.contains("musterd migrate"),
-                    "{refusal}"
-                );
-            }
-            migrate(&mut cluster, name)?;
-            ensure!(
-                files(&dir.join("before-migration"))? == original,
-                "the copy of {name} differs"
-            );
-            let migrated = files(&dir)?;
-            migrate(&mut cluster, name)?;
-            ensure!(files(&dir)? == migrated, "a repetition has changed {name}");
+        // This majority includes the node with the shortest log. The nodes that still run cannot harm it.
+        for name in [deposed, second] {
+            assert_migrates(&mut cluster, name)?;
+            let has_tail =
+                replayed(&cluster, name)?.0.tokens().any(|(_, one)| one.revoked_at.is_some());
+            muster_tests::report(format_args!("{name} has an uncommitted entry: {has_tail}"));
+            cluster.start(name)?;
         }
-
-        // This majority includes the node with the shortest log.
-        cluster.start("cp-3")?;
-        cluster.start("cp-2")?;
         cluster.until_shown("token list -o json", "\"late\"")?;
         ensure!(eventually("a read", || cluster.etcd_get("late"))? == "2");
-        cluster.start("cp-1")?;
-        cluster.start("worker-1")?;
+        for name in [forgotten, "worker-1"] {
+            cluster.stop(name)?;
+            assert_migrates(&mut cluster, name)?;
+            cluster.start(name)?;
+        }
         cluster.until_healthy()?;
         until_replicas_agree(&cluster)?;
         let after = records(|line| new(&cluster, line))?;
@@ -209,17 +244,11 @@ fn replayed(cluster: &LabCluster, name: &str) -> Result<(Arc<ClusterState>, bool
 fn fill_log(cluster: &LabCluster, id: &str) -> Result<()> {
     let credentials = OperatorCredentials::read(&cluster.context())?;
     let (address, dir) = (cluster.node("cp-1").host.address(), state_dir(cluster, "cp-1"));
-    let revoke = async |mut client: Grpc<tonic::transport::Channel>, id| {
-        let request = tonic::Request::new(RevokeTokenRequest { id });
-        let path = PathAndQuery::from_static("/muster.operator.v1.Operator/RevokeToken");
-        client.ready().await?;
-        anyhow::Ok(client.unary::<_, (), _>(request, path, ProstCodec::default()).await?)
-    };
     eventually("a snapshot", || {
         inside(&cluster.operator, || async {
-            let client = Grpc::new(credentials.channel(address).await?);
+            let channel = credentials.channel(address).await?;
             for _ in 0..16 {
-                let calls = (0..16).map(|_| revoke(client.clone(), id.to_owned()));
+                let calls = (0..16).map(|_| revoke(channel.clone(), id));
                 futures::future::try_join_all(calls).await?;
             }
             Ok(())
@@ -350,7 +379,7 @@ fn a_failed_migration_changes_nothing_and_an_interrupted_one_continues() {
 
         // The machine CA of the first release is Ed25519.
         let before = new(&cluster, "pki show")?["authorities"][0]["fingerprint"].clone();
-        cluster.run("pki rotate machine --settle 1s --watch --yes")?.success()?;
+        cluster.run("pki rotate machine --settle 1s --watch")?.success()?;
         ensure!(new(&cluster, "pki show")?["authorities"][0]["fingerprint"] != before);
         cluster.until_healthy()
     });
@@ -393,6 +422,8 @@ fn assert_first_musterctl_disarms(cluster: &LabCluster) -> Result<()> {
         Ok(())
     })?;
     old(cluster, "etcd alarms --disarm")?;
+    old(cluster, "health")?;
+    old(cluster, &format!("etcd snapshot {}/snapshot", cluster.operator.dir().display()))?;
     ensure!(rows(&new(cluster, "etcd alarms")?["alarms"], &[])?.is_empty(), "still armed");
     cluster.until_shown("audit", "etcd-disarm-alarm")?;
     cluster.until_shown("audit", "deny-call")

@@ -23,7 +23,7 @@ const READS: [(&str, &str, &str); 13] = [
     ("members", "Members", "worker-1"),
     ("status", "Status", "worker-1"),
     ("services -n cp-1", "NodeStatus", "etcd"),
-    ("health", "Health", "healthy:true"),
+    ("health", "Health", "passed:true"),
     ("token list", "ListTokens", "everyday"),
     ("pki show", "ShowPki", "fingerprint"),
     ("operator list", "ListOperators", "admin"),
