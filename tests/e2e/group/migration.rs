@@ -379,7 +379,7 @@ fn a_failed_migration_changes_nothing_and_an_interrupted_one_continues() {
 
         // The machine CA of the first release is Ed25519.
         let before = new(&cluster, "pki show")?["authorities"][0]["fingerprint"].clone();
-        cluster.run("pki rotate machine --settle 1s --watch")?.success()?;
+        cluster.run("pki rotate machine --settle 1s --allow-outage --watch")?.success()?;
         ensure!(new(&cluster, "pki show")?["authorities"][0]["fingerprint"] != before);
         cluster.until_healthy()
     });
