@@ -11,8 +11,9 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::MUSTERD;
 use crate::digest::Digest;
+use crate::lineage::Lineage;
 use crate::record::{BootRecord, BootSlot};
-use crate::record_file::{MAX_RECORD, ParseError, encode, parse};
+use crate::record_file::{MAX_RECORD, ParseError, encode, encode_lineage, parse, parse_lineage};
 
 /// Error of reading or writing the boot record, or of reading the feature level.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +44,12 @@ pub(crate) fn check_program(path: PathBuf, digest: &Digest) -> Result<(), Progra
         Ok(_) => Err(ProgramError::Damaged { path }),
         Err(source) => Err(ProgramError::Read { path, source }),
     }
+}
+
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_RECORD as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// The slots of a state directory on disk.
@@ -81,6 +88,18 @@ impl SlotDirectory {
         self.0.join("boot.json")
     }
 
+    fn lineage(&self) -> PathBuf {
+        self.0.join("lineage.json")
+    }
+
+    /// A node must start without this file. The record then still names one earlier release.
+    fn read_lineage(&self) -> Lineage {
+        read_bounded(&self.lineage())
+            .ok()
+            .and_then(|bytes| parse_lineage(&bytes))
+            .unwrap_or_default()
+    }
+
     /// Creates the directory if it does not exist, and waits until no other process changes the record.
     pub(crate) fn lock(&self) -> Result<RecordLock, SlotError> {
         muster_files::create_private_directory(&self.0)?;
@@ -101,10 +120,11 @@ impl SlotDirectory {
     /// Reads the record; the empty one if there is none.
     pub fn read(&self) -> Result<BootRecord, SlotError> {
         let path = self.record();
-        let mut bytes = Vec::new();
-        let limit = MAX_RECORD as u64 + 1;
-        match File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
-            Ok(_) => parse(&bytes).map_err(|source| SlotError::Parse { path, source }),
+        match read_bounded(&path) {
+            Ok(bytes) => {
+                let record = parse(&bytes).map_err(|source| SlotError::Parse { path, source })?;
+                Ok(BootRecord { lineage: self.read_lineage(), ..record })
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(BootRecord::default()),
             Err(source) => Err(SlotError::Read { path, source }),
         }
@@ -112,6 +132,11 @@ impl SlotDirectory {
 
     /// Replaces the record. Once this returns, it survives a power cut.
     pub(crate) fn write(&self, record: &BootRecord, _: &RecordLock) -> Result<(), SlotError> {
+        // First: a lineage whose switch is lost reads like one whose release has failed.
+        if record.lineage != Lineage::default() {
+            let bytes = encode_lineage(&record.lineage);
+            muster_files::replace_if_changed(&self.lineage(), &bytes, PRIVATE_MODE)?;
+        }
         Ok(muster_files::replace(&self.record(), &encode(record), PRIVATE_MODE)?)
     }
 

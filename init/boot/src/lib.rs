@@ -9,6 +9,7 @@ mod death_signal;
 mod digest;
 mod directory;
 mod environment;
+mod lineage;
 mod record;
 mod record_file;
 mod slots;
@@ -19,11 +20,13 @@ pub use death_signal::kill_with_parent;
 pub use digest::{Digest, DigestError};
 pub use directory::{ProgramError, SlotDirectory, SlotError};
 pub use environment::InitEnvironment;
+pub use lineage::Lineage;
 pub use record::{
     BootRecord, BootSlot, FailedRelease, InstalledRelease, SwitchRefusal, TrialLimits,
 };
 pub use slots::{
-    BootPhase, BootSlots, BootStatus, InstallError, ReleaseProgram, SlotsUnavailable, SwitchError,
+    BootPhase, BootSlots, BootStatus, EarlierRelease, InstallError, ReleaseProgram,
+    SlotsUnavailable, SwitchError,
 };
 pub use step::{BootAction, BootEvent, BootFacts, step};
 

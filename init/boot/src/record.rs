@@ -15,9 +15,13 @@ use muster_types::{DurationMillis, FeatureLevel, UnixMillis, VersionText};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
+use crate::lineage::Lineage;
 
 /// Format of the record that this build writes, and the newest it reads.
 pub(crate) const FORMAT: u32 = 1;
+
+/// Longest time between two crashes that count as in a row.
+const CRASH_INTERVAL: Duration = Duration::from_mins(15);
 
 /// Place of a `musterd` that can run.
 #[derive(
@@ -100,6 +104,17 @@ pub(crate) struct BootTrial {
     pub(crate) last_failure: Option<String>,
 }
 
+/// Ends in a row of an accepted release, none of which was requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Crashes {
+    /// Not the last good slot once the node has fallen back.
+    pub(crate) slot: BootSlot,
+    pub(crate) count: u32,
+    /// Time of the last one.
+    #[serde(rename = "atMs")]
+    pub(crate) at: UnixMillis,
+}
+
 /// A release that this node has given up, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -161,12 +176,26 @@ pub struct BootRecord {
     /// The release that was good before the last good one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) previous: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) crashes: Option<Crashes>,
+    /// Stored in a file of its own, because an older `muster-init` drops unknown fields at each switch.
+    #[serde(skip)]
+    pub(crate) lineage: Lineage,
 }
 
 impl Default for BootRecord {
     fn default() -> Self {
         let (good, content) = (BootSlot::default(), BTreeMap::new());
-        Self { format: FORMAT, good, content, trial: None, fallback: None, previous: None }
+        Self {
+            format: FORMAT,
+            good,
+            content,
+            trial: None,
+            fallback: None,
+            previous: None,
+            crashes: None,
+            lineage: Lineage::default(),
+        }
     }
 }
 
@@ -209,6 +238,32 @@ impl BootRecord {
         self.content.get(&slot).is_none_or(|content| content.release.feature_level >= level)
     }
 
+    /// Returns the number of recent crashes of the accepted release in this slot.
+    pub(crate) fn crashes_in_a_row(&self, slot: BootSlot, now: UnixMillis) -> u32 {
+        let is_recent =
+            |last: &Crashes| last.slot == slot && now.abs_diff(last.at) < CRASH_INTERVAL;
+        self.crashes.filter(is_recent).map_or(0, |last| last.count)
+    }
+
+    /// Returns the releases up to the one in the last good slot, or in that on trial.
+    pub(crate) fn lineage_of(&self, slot: BootSlot) -> Lineage {
+        let digest = |slot| self.content.get(&slot).map(|content| content.release.digest);
+        let mut lineage = Lineage::default();
+        let Some(own) = digest(slot) else { return lineage };
+        if slot != BootSlot::Installed {
+            let before = if slot == self.good { self.previous } else { digest(self.good) };
+            // An older `musterd` switches without the lineage. The installed program always begins a new one.
+            let is_first = before == digest(BootSlot::Installed);
+            match (self.lineage.up_to(&own).filter(|_| !is_first), before) {
+                (Some(recorded), _) => return recorded,
+                (None, Some(before)) => lineage.push(before),
+                (None, None) => {}
+            }
+        }
+        lineage.push(own);
+        lineage
+    }
+
     /// Asks for a switch to a release at the next start. `running`: the slot of the caller.
     pub(crate) fn switch(
         &mut self,
@@ -236,7 +291,7 @@ impl BootRecord {
             let (supported, needed) = (release.feature_level, data_level);
             return Err(SwitchRefusal::TooOld { version, supported, needed });
         }
-        self.fallback = None;
+        (self.fallback, self.crashes) = (None, None);
         self.trial = Some(BootTrial {
             slot,
             attempts_left: limits.attempts,

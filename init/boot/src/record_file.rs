@@ -4,6 +4,7 @@ use data_encoding::HEXLOWER;
 use muster_types::format::{self, NewerFormat, RecordError};
 
 use crate::digest::Digest;
+use crate::lineage::Lineage;
 use crate::record::{BootRecord, FORMAT};
 
 /// Bytes of the longest record. One with the longest texts has about 5 KiB.
@@ -38,6 +39,15 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<BootRecord, ParseError> {
     } else {
         Err(damaged("it names a slot without a program"))
     }
+}
+
+pub(crate) fn encode_lineage(lineage: &Lineage) -> Vec<u8> {
+    seal(&serde_json::to_vec(lineage).expect("JSON can encode all our types"))
+}
+
+/// Returns `None` for a damaged file.
+pub(crate) fn parse_lineage(bytes: &[u8]) -> Option<Lineage> {
+    serde_json::from_slice(&unseal(bytes)?).ok()
 }
 
 /// Adds the checksum to a JSON object that has other fields.

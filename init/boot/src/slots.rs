@@ -6,7 +6,7 @@ use std::env;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_types::{FeatureLevel, VersionText};
+use muster_types::{FeatureLevel, UnixMillis, VersionText};
 
 pub use self::install::{InstallError, ReleaseProgram};
 use crate::MUSTERD;
@@ -74,6 +74,21 @@ pub struct BootStatus {
     pub others: Vec<InstalledRelease>,
     /// The release before the last good one, unless another has taken its slot.
     pub previous: Option<(BootSlot, InstalledRelease)>,
+}
+
+/// A release that this node has run before.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EarlierRelease {
+    InSlot(BootSlot, InstalledRelease),
+    /// Another release has taken its slot.
+    Evicted(Digest),
+}
+
+/// The direction of a switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SwitchKind {
+    Upgrade,
+    Rollback,
 }
 
 /// The slots of this node.
@@ -149,6 +164,21 @@ impl BootSlots {
         })
     }
 
+    /// Returns the newest release that has led to the running one, apart from those in `left`.
+    pub fn release_before(&self, left: &[Digest]) -> Result<Option<EarlierRelease>, SlotError> {
+        let record = self.directory.read()?;
+        let earlier = record.lineage_of(self.environment.slot).without(left).next();
+        Ok(earlier.map(|digest| match record.find(&digest) {
+            Some(slot) => EarlierRelease::InSlot(slot, record.content[&slot].release.clone()),
+            None => EarlierRelease::Evicted(digest),
+        }))
+    }
+
+    /// Returns the number of recent crashes of the running release since it was accepted.
+    pub fn crashes_in_a_row(&self, now: UnixMillis) -> Result<u32, SlotError> {
+        Ok(self.directory.read()?.crashes_in_a_row(self.environment.slot, now))
+    }
+
     /// Returns the path of a program of the release in a slot; `None` if it has no such program.
     pub fn program(&self, slot: BootSlot, name: &str) -> Option<PathBuf> {
         (slot != BootSlot::Installed)
@@ -159,6 +189,20 @@ impl BootSlots {
     /// Asks for a switch to an installed release. It happens at the next start of `musterd`, for which it
     /// ends with [`crate::PLANNED_RESTART`].
     pub fn switch(&self, release: &Digest, limits: TrialLimits) -> Result<(), SwitchError> {
+        self.request_switch(release, limits, SwitchKind::Upgrade)
+    }
+
+    /// Like [`Self::switch`], for an earlier release. Neither a rollback nor a fallback returns to the running one then.
+    pub fn switch_back(&self, release: &Digest, limits: TrialLimits) -> Result<(), SwitchError> {
+        self.request_switch(release, limits, SwitchKind::Rollback)
+    }
+
+    fn request_switch(
+        &self,
+        release: &Digest,
+        limits: TrialLimits,
+        kind: SwitchKind,
+    ) -> Result<(), SwitchError> {
         let lock = self.directory.lock()?;
         let mut record = self.directory.read()?;
         let data_level = read_feature_level(&self.environment.state_dir)?;
@@ -167,6 +211,10 @@ impl BootSlots {
         self.verify(&record)?;
         if running == BootSlot::Installed {
             self.note_installed(&mut record)?;
+        }
+        record.lineage = record.lineage_of(record.good);
+        if kind == SwitchKind::Upgrade {
+            record.lineage.push(*release);
         }
         Ok(self.directory.write(&record, &lock)?)
     }

@@ -1,6 +1,7 @@
 //! Decisions of `muster-init`: the slot to start, and the return to the last good one. Pure: no clock and no
 //! file.
 
+mod crash_loop;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
@@ -78,6 +79,13 @@ pub fn step(record: &mut BootRecord, event: BootEvent, facts: &BootFacts) -> Boo
                     trial.attempts_left = 0;
                 }
                 start(record, facts)
+            }
+            None if slot == record.good => {
+                if crash_loop::on_crash(record, &reason, is_final, facts) {
+                    start(record, facts)
+                } else {
+                    BootAction::Exit
+                }
             }
             _ => BootAction::Exit,
         },

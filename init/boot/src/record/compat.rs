@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use muster_compat::{check, with_new_fields_json};
 use muster_types::{DurationMillis, FeatureLevel, UnixMillis};
 
-use super::{BootRecord, BootSlot, BootTrial, FailedRelease, InstalledRelease, SlotContent};
+use super::{
+    BootRecord, BootSlot, BootTrial, Crashes, FailedRelease, InstalledRelease, SlotContent,
+};
 use crate::MUSTERD;
 use crate::digest::Digest;
-use crate::record_file::{ParseError, encode, parse, seal, unseal};
+use crate::record_file::{ParseError, encode, encode_lineage, parse, parse_lineage, seal, unseal};
 
 pub(super) fn record() -> BootRecord {
     let release = |version: &str| InstalledRelease {
@@ -64,4 +66,15 @@ fn a_flipped_bit_is_damage_and_not_another_record() {
         damaged[at] ^= 1;
         assert!(matches!(parse(&damaged), Err(ParseError::Damaged(_))), "byte {at}");
     }
+}
+
+#[test]
+fn crashes_and_the_lineage_are_read_as_they_were_written() {
+    let at = UnixMillis::from_millis(1_700_000_000_000);
+    let crashed =
+        BootRecord { crashes: Some(Crashes { slot: BootSlot::A, count: 2, at }), ..record() };
+    assert_eq!(parse(&check("boot/record-with-crashes.json", &encode(&crashed))).unwrap(), crashed);
+    let lineage = record().lineage_of(BootSlot::B);
+    let sample = check("boot/lineage.json", &encode_lineage(&lineage));
+    assert_eq!(parse_lineage(&sample), Some(lineage));
 }

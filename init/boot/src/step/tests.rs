@@ -173,3 +173,18 @@ fn a_node_never_returns_to_a_release_that_cannot_read_its_data() {
     assert_eq!(step(&mut record, event, &raised), run(BootSlot::A));
     assert_eq!((record.good(), record.fallback), (BootSlot::A, None));
 }
+
+#[test]
+fn rare_crashes_of_an_accepted_release_are_no_loop() {
+    for (minutes, expected) in [(14, BootSlot::Installed), (16, BootSlot::A)] {
+        let (mut record, mut facts) = (one_release(), facts());
+        switch(&mut record, "2", BootSlot::Installed).unwrap();
+        record.confirm(BootSlot::A);
+        for _ in 0..6 {
+            let (slot, ran) = (record.good(), Duration::from_mins(minutes));
+            facts.now = facts.now.saturating_add(ran);
+            step(&mut record, ended(slot, ran), &facts);
+        }
+        assert_eq!(record.good(), expected);
+    }
+}

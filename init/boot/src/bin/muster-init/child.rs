@@ -19,10 +19,10 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 const KILLED: i32 = 128;
 
 /// Exit code of `musterd` when another start cannot help (`EX_CONFIG`).
-const UNFIT: i32 = 78;
+pub(crate) const UNFIT: u8 = 78;
 
 /// Exit code when `musterd` cannot be started: a later start may succeed (`EX_TEMPFAIL`).
-const NOT_STARTED: u8 = 75;
+pub(crate) const NOT_STARTED: u8 = 75;
 
 /// End of a run.
 #[derive(Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ fn not_started(slot: BootSlot, command: &Command, error: &io::Error) -> ChildExi
 fn end_of(slot: BootSlot, status: ExitStatus, is_requested: bool, ran: Duration) -> ChildExit {
     let signal = status.signal();
     let code = status.code().unwrap_or_else(|| KILLED + signal.unwrap_or_default());
-    let is_final = code == UNFIT;
+    let is_final = code == i32::from(UNFIT);
     let code = u8::try_from(code).unwrap_or(u8::MAX);
     if is_requested {
         // The signal may arrive before the program handles it.

@@ -13,7 +13,7 @@ use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
 use crate::args::GuardArgs;
-use crate::child::{self, ChildExit};
+use crate::child::{self, ChildExit, NOT_STARTED, UNFIT};
 use crate::report::report;
 use crate::signals::SignalHandlers;
 
@@ -22,6 +22,17 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Attempts to read a file, [`PAUSE`] apart. After the last one the file counts as damaged.
 const READ_ATTEMPTS: u32 = 10;
+
+/// Time limit of `musterd --check`.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The purpose of a start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RunMode {
+    Serve,
+    /// `musterd --check`, which changes nothing.
+    Check,
+}
 
 /// The guard of one `musterd`.
 #[derive(Debug)]
@@ -37,23 +48,37 @@ impl BootGuard {
         Ok(Self { args, slots, signals: SignalHandlers::install()? })
     }
 
-    /// Runs programs until one ends that is not on trial, or until a signal asks to stop. Returns the exit
+    /// Runs programs until one ends without a successor, or until a signal asks to stop. Returns the exit
     /// code.
     pub(crate) fn run(mut self) -> io::Result<u8> {
         let mut action = self.decide(BootEvent::Start, true);
         let mut code = 0;
+        // The first accepted release that has failed, with its exit code.
+        let mut given_up = None;
         while let BootAction::Run { slot, limit } = action {
-            action = match self.run_slot(slot, limit)? {
+            action = match self.run_slot(slot, limit, RunMode::Serve)? {
                 ChildExit::Requested { code } => return Ok(code),
-                ChildExit::Restart => self.decide(BootEvent::Start, true),
+                ChildExit::Restart => {
+                    given_up = None;
+                    self.decide(BootEvent::Start, true)
+                }
                 ChildExit::Failed { code: its_code, event } => {
                     code = its_code;
                     let failure = format!("musterd in slot {slot}: {event}");
                     let is_unusable = matches!(event, BootEvent::Unusable { .. });
-                    let next = self.decide(event, limit.is_some());
+                    let is_accepted = !is_unusable && self.is_good(slot);
+                    if is_accepted {
+                        if let Some(code) = self.exit_without_fallback(code, &event)? {
+                            return Ok(code);
+                        }
+                        given_up.get_or_insert((slot, code));
+                    }
+                    let next = self.decide(event, limit.is_some() && !is_accepted);
                     if let BootAction::Run { slot, .. } = next {
                         report(&format!("{failure}; next is slot {slot}"));
-                        if self.signals.wait(Some(PAUSE))?.is_some() {
+                        // A fault of the machine that passes in the pause would be blamed on the accepted release.
+                        let pause = if is_accepted { Duration::ZERO } else { PAUSE };
+                        if self.signals.wait(Some(pause))?.is_some() {
                             return Ok(0);
                         }
                     } else if is_unusable {
@@ -63,7 +88,30 @@ impl BootGuard {
                 }
             };
         }
-        Ok(code)
+        // If the fallback was undone, the earlier release must not decide whether the service is started again.
+        Ok(given_up.filter(|(slot, _)| self.is_good(*slot)).map_or(code, |(_, code)| code))
+    }
+
+    fn is_good(&self, slot: BootSlot) -> bool {
+        self.slots.read().is_ok_and(|record| record.good() == slot)
+    }
+
+    /// Returns an exit code if the machine or its configuration has ended the last good program. Writes nothing.
+    fn exit_without_fallback(&mut self, code: u8, event: &BootEvent) -> io::Result<Option<u8>> {
+        if code != UNFIT {
+            return Ok((code == NOT_STARTED).then_some(code));
+        }
+        let mut copy = self.slots.read().unwrap_or_default();
+        let BootAction::Run { slot, .. } = step(&mut copy, event.clone(), &self.facts()) else {
+            return Ok(None);
+        };
+        report(&format!("checking whether the musterd in slot {slot} would start"));
+        Ok(match self.run_slot(slot, Some(CHECK_TIMEOUT), RunMode::Check)? {
+            ChildExit::Requested { code } | ChildExit::Failed { code: code @ UNFIT, .. } => {
+                Some(code)
+            }
+            ChildExit::Failed { .. } | ChildExit::Restart => None,
+        })
     }
 
     /// Decides by the boot record. If that cannot be read or written, the last good program runs
@@ -94,7 +142,12 @@ impl BootGuard {
         BootFacts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
     }
 
-    fn run_slot(&mut self, slot: BootSlot, limit: Option<Duration>) -> io::Result<ChildExit> {
+    fn run_slot(
+        &mut self,
+        slot: BootSlot,
+        limit: Option<Duration>,
+        mode: RunMode,
+    ) -> io::Result<ChildExit> {
         let program = match slot {
             BootSlot::Installed => self.args.program.clone(),
             slot => {
@@ -111,10 +164,12 @@ impl BootGuard {
         };
         let mut command = Command::new(&program);
         command.args(&self.args.arguments).envs(environment.variables());
+        command.args((mode == RunMode::Check).then_some("--check"));
         kill_with_parent(&mut command);
         let slots = &self.slots;
         // An unreadable record is no reason to kill a program that may be confirmed.
-        let is_confirmed = || !slots.read().is_ok_and(|record| record.is_on_trial(slot));
+        let is_confirmed =
+            || mode == RunMode::Serve && !slots.read().is_ok_and(|record| record.is_on_trial(slot));
         child::run(&mut command, (slot, limit), &mut self.signals, is_confirmed)
     }
 }
