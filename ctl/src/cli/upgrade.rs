@@ -18,7 +18,7 @@ use crate::output::{Printer, Render};
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
     group(ArgGroup::new("upgrade_to").required(true).args(["release", "kubernetes", "os"])),
-    // A release that fails later is kept, so it needs a longer proof than a restart.
+    // A new release needs a longer proof than a restart.
     mut_arg("settle", |settle| settle.default_value("1m")),
     after_help = "Examples:\n  \
     musterctl upgrade --release 0.2.0 --dry-run            the order, and what it would wait for\n  \

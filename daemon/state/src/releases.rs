@@ -27,6 +27,11 @@ impl Release {
         }
     }
 
+    /// Returns true if an operator's text names its version, also as a tag such as `v0.2.0`.
+    pub fn has_version(&self, text: &str) -> bool {
+        self.version.to_string() == text.strip_prefix(['v', 'V']).unwrap_or(text)
+    }
+
     /// Returns true if nodes of this version may be upgraded to it.
     pub fn may_follow(&self, version: &Version) -> bool {
         *version >= self.upgrade_from && !self.blocked.contains(version)

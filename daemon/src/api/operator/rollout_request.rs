@@ -10,7 +10,6 @@ use muster_pki::authority::AuthorityKind;
 use muster_pki::encryption_key::EncryptionKey;
 use muster_release::{Architecture, Digest, Version};
 use muster_state::command::StartRollout;
-use muster_state::feature_level::NEWER_ROLLOUTS;
 use muster_state::rollout::{Disruption, DrainPolicy, MaintenanceWindow, RolloutOptions, view};
 use muster_state::rotation::{ReplacementKeys, RotatedKey, RotationPhase};
 use muster_state::{AuditActor, ClusterState, CommandRefusal, PowerAction, RefusalKind};
@@ -120,7 +119,9 @@ fn parse_disruption(
             Disruption::Reset { then: PowerAction::PowerOff }
         }
         Some(Kind::Reset(_)) => Disruption::Reset { then: PowerAction::Reboot },
-        Some(Kind::Rollback(_)) => Disruption::Rollback { release: last_upgrade(state)? },
+        Some(Kind::Rollback(rollback)) => {
+            Disruption::Rollback { release: state.release_to_roll_back(&rollback.version)? }
+        }
         Some(Kind::Rotate(rotate)) => parse_rotation(state, &rotate)?,
         Some(Kind::RestartNode(_)) => Disruption::RestartNode,
         Some(Kind::RestartUnit(RestartUnit { unit })) => Disruption::RestartUnit { unit },
@@ -192,37 +193,6 @@ fn new_keys(
     Some(ReplacementKeys { authorities, cross_certificate, encryption_key })
 }
 
-/// Returns the release of the last upgrade, if a node has kept it. After one that has failed, no operator means the
-/// good one before it.
-fn last_upgrade(state: &ClusterState) -> Result<Digest, CommandRefusal> {
-    let mut upgrades = state
-        .rollouts()
-        .rev()
-        .filter_map(|rollout| match rollout.disruption {
-            Disruption::Upgrade { release } => Some((release, rollout)),
-            _ => None,
-        })
-        .peekable();
-    let last = upgrades
-        .peek()
-        .ok_or_else(|| {
-            invalid("none of the last rollouts is an upgrade; see `musterctl rollout list`")
-        })?
-        .0;
-    if !upgrades.any(|(release, rollout)| release == last && rollout.has_upgraded_a_node()) {
-        return Err(invalid(
-            "no node has kept the release of the last upgrade, so there is nothing to undo; for an \
-             earlier release, use `musterctl upgrade --release VERSION --allow-downgrade`",
-        ));
-    }
-    if state.feature_level() < NEWER_ROLLOUTS {
-        return Err(invalid(
-            "the release before knows no rollback; import it, and run `musterctl upgrade --release` with it",
-        ));
-    }
-    Ok(last)
-}
-
 /// Numbers the values of a label, in the order of the nodes. Nodes without it are one domain.
 fn domains(
     state: &ClusterState,
@@ -272,7 +242,7 @@ fn find_release(state: &ClusterState, upgrade: &Upgrade) -> Result<Digest, Comma
             ))
         });
     }
-    let found = releases.clone().find(|release| release.version.to_string() == *version);
+    let found = releases.clone().find(|release| release.has_version(version));
     found.map(|release| release.digest).ok_or_else(|| {
         let known: Vec<_> = releases.by_ref().map(|release| release.version.to_string()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };

@@ -1,6 +1,7 @@
 //! Operator calls about rollouts.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_messages::operator as wire;
@@ -59,6 +60,16 @@ impl OperatorContext {
         if let Some(reply) = started(&state) {
             return Ok(reply);
         }
+        let (replaced, mut warnings) = match &start.disruption {
+            Disruption::Rollback { release } => {
+                (state.rollout_before_rollback(), state.rollback_warnings(release))
+            }
+            _ => (None, Vec::new()),
+        };
+        let state = match replaced {
+            Some(open) => Arc::new(state.after_abort(open, start.by).map_err(refusal_status)?),
+            None => Arc::clone(&state),
+        };
         state.planned_rollout(&start).map_err(refusal_status)?;
         state
             .check_feature_level(Command::StartRollout(Box::new(start.clone())).feature_level())
@@ -67,8 +78,8 @@ impl OperatorContext {
             user_check::validate(check, &self.node_calls.disruptions.paths.config_dir)
                 .map_err(Status::invalid_argument)?;
         }
-        let mut warnings =
-            self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?;
+        warnings
+            .extend(self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?);
         let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
         warnings.extend(
             drain_preview::warnings(&self.node_calls.status.status, &state, &planned).await,
@@ -83,11 +94,28 @@ impl OperatorContext {
             let rollout = Some(view::rollout(&state, &planned));
             return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings });
         }
+        if let Some(open) = replaced {
+            self.abort_for_rollback(open.id, start.by).await?;
+        }
         self.propose(Command::StartRollout(Box::new(start))).await?;
         let state = self.current().await?;
         let reply =
             started(&state).ok_or_else(|| Status::internal("the rollout is no longer known"))?;
         Ok(wire::StartRolloutReply { warnings, ..reply })
+    }
+
+    /// Aborts an upgrade. A node that holds the slot keeps it, and the rollback is refused until that node is back.
+    async fn abort_for_rollback(&self, rollout: LogIndex, by: AuditActor) -> Result<(), Status> {
+        let action = RolloutAction::Abort { force: false };
+        self.propose(Command::ControlRollout(ControlRollout { rollout, action, by })).await?;
+        let state = self.current().await?;
+        let open = state.rollout().filter(|open| open.id == rollout);
+        let Some(holder) = open.and_then(|open| open.disrupted().next()) else { return Ok(()) };
+        Err(Status::failed_precondition(format!(
+            "rollout {rollout} is aborted, and {} is not back yet; repeat the rollback once it is, or after \
+             `musterctl rollout abort --force`",
+            state.name_or_id(&holder.node)
+        )))
     }
 
     /// Refuses a plan that a node cannot carry out. A node that needs longer to find out pauses the rollout instead.
@@ -256,6 +284,9 @@ fn reasons(
 ) -> Vec<String> {
     match next_step(state, rollout, observed, now) {
         RolloutDecision::Wait(reasons) => reasons,
+        RolloutDecision::Propose(RolloutStep::FreeSlot { node, failure: Some(why), .. }) => {
+            vec![format!("{} has failed: {why}", state.name_or_id(&node))]
+        }
         // Only the leader's controller knows since when the node is ready.
         RolloutDecision::Propose(RolloutStep::FreeSlot { node, .. })
             if !matches!(rollout.disruption, Disruption::Reset { .. }) =>

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use muster_boot::{BootPhase, BootSlot, BootSlots, BootStatus};
+use muster_boot::{BootPhase, BootSlot, BootSlots, BootStatus, EarlierRelease};
 use muster_files::{PRIVATE_MODE, replace_if_changed};
 use muster_init::units::ProgramVersion;
 use muster_kubernetes::host::KubernetesHost;
@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::former_programs;
+use super::left_releases::LeftReleases;
 use crate::process::version::VERSION;
 use crate::releases::NodeReleases;
 use crate::startup::node_paths::NodePaths;
@@ -137,15 +138,12 @@ pub(super) struct PreviousPrograms {
 
 impl PreviousPrograms {
     /// Returns `None` if this node has no Kubernetes, does not run the release, or cannot leave it. Blocks.
-    pub(super) fn find(paths: &NodePaths, release: Digest) -> Result<Option<Self>, String> {
+    pub(super) fn find(paths: &NodePaths, left: &LeftReleases) -> Result<Option<Self>, String> {
         let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok();
         let Some(slots) = slots.filter(|_| paths.kubernetes.is_some()) else { return Ok(None) };
-        let status = slots.status().map_err(|error| chain(&error))?;
-        let is_running = status.digest == Some(release);
-        Ok(status.previous.filter(|_| is_running).map(|(slot, _)| {
-            let kubelet = slots.program(slot, KUBELET);
-            Self { directory: kubelet.and_then(|path| path.parent().map(PathBuf::from)) }
-        }))
+        let Some(EarlierRelease::InSlot(slot, _)) = left.target(&slots)? else { return Ok(None) };
+        let kubelet = slots.program(slot, KUBELET);
+        Ok(Some(Self { directory: kubelet.and_then(|path| path.parent().map(PathBuf::from)) }))
     }
 
     /// Makes them the former programs of the units that run the release. Blocks.
@@ -163,9 +161,9 @@ impl PreviousPrograms {
     }
 
     /// Calls [`Self::find`] on a thread that may block.
-    async fn read(paths: &NodePaths, release: Digest) -> Result<Option<Self>, String> {
+    async fn read(paths: &NodePaths, left: LeftReleases) -> Result<Option<Self>, String> {
         let paths = paths.clone();
-        spawn_blocking(move || Self::find(&paths, release))
+        spawn_blocking(move || Self::find(&paths, &left))
             .await
             .map_err(|error| error.to_string())?
     }
@@ -175,10 +173,17 @@ impl PreviousPrograms {
 /// node does not run the release, or cannot leave it.
 pub async fn version_after_rollback(
     paths: &NodePaths,
-    release: Digest,
+    left: impl Into<LeftReleases>,
+) -> Option<io::Result<ProgramVersion>> {
+    version_in(paths, PreviousPrograms::read(paths, left.into()).await.ok()??.directory).await
+}
+
+/// Returns the version of the programs in a directory, or of the installed ones. `None` without Kubernetes.
+pub(super) async fn version_in(
+    paths: &NodePaths,
+    directory: Option<PathBuf>,
 ) -> Option<io::Result<ProgramVersion>> {
     let installed = paths.kubernetes.as_ref()?;
-    let directory = PreviousPrograms::read(paths, release).await.ok()??.directory;
     let host = KubernetesHost::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
     Some(units::version_in(&host, directory).await)
 }
@@ -223,11 +228,11 @@ pub(super) async fn check_upgrade(
 /// Refuses to leave a release if the programs before it reject the flags of the configuration.
 pub(super) async fn check_rollback(
     paths: &NodePaths,
-    digest: Digest,
+    left: LeftReleases,
     (role, spec): (Role, &NodeSpec),
 ) -> Result<(), String> {
     let Some(installed) = &paths.kubernetes else { return Ok(()) };
-    let Some(previous) = PreviousPrograms::read(paths, digest).await? else { return Ok(()) };
+    let Some(previous) = PreviousPrograms::read(paths, left).await? else { return Ok(()) };
     let directory = StateDir::kubernetes_in(&paths.state_dir);
     let host = units::without_release(&KubernetesHost::inspect(installed, &directory));
     for (unit, flags) in configured_units(role, spec) {

@@ -5,6 +5,7 @@ mod drain;
 mod former_programs;
 mod job;
 pub mod kubernetes;
+mod left_releases;
 mod reboot;
 mod retry;
 mod stages;
@@ -35,6 +36,7 @@ use tracing::info;
 
 pub use self::job::DisruptionProgress;
 use self::job::{Attempt, Job};
+pub use self::left_releases::LeftReleases;
 use self::stages::Stages;
 use self::upgrade::{NodeUpgrader, TrialReadiness, TrialVerdict, UpgradeOrder};
 use crate::health::status::{NodeStatus, StatusReader};
@@ -181,14 +183,18 @@ impl DisruptionExecutor {
                 if let Some(release) = Digest::from_slice(&release) =>
             {
                 let level = status.group().map(|group| group.state().feature_level());
-                if let Err(why) = upgrades.check_rollback(release, level).await {
+                let left = LeftReleases::new(release, &order.also_leaves);
+                if let Err(why) = upgrades.check_rollback(&left, level).await {
                     return DisruptionProgress::Failed(why);
                 }
                 let (attempt, node) = flag_check(order, &release, status);
-                let Some((role, spec)) = node else { return DisruptionProgress::Done };
-                let paths = Arc::clone(&self.paths);
                 self.preparation.poll(attempt, async move {
-                    kubernetes::check_rollback(&paths, release, (role, spec.as_ref())).await.into()
+                    let node = node.as_ref().map(|(role, spec)| (*role, Arc::as_ref(spec)));
+                    match upgrades.check_earlier_programs(&left, node).await {
+                        // The stages of Kubernetes need the programs before the switch.
+                        Ok(()) if is_started => upgrades.reinstall(&left).await.into(),
+                        checked => checked.into(),
+                    }
                 })
             }
             (None, Some(release)) => {
@@ -270,6 +276,7 @@ impl DisruptionExecutor {
             permission: permission(request),
             release,
             is_rollback: request.action.is_some(),
+            also_leaves: request.also_leaves.clone(),
             is_new: request.instance == self.instance,
             verdict: match request.rejection.as_str() {
                 "" if request.accepted => TrialVerdict::Accepted,
@@ -343,7 +350,7 @@ fn flag_check(
     // A plan has no id. Its release and its direction tell it from another one. Other flags need another check.
     let granted = (order.rollout != 0).then_some(order.granted_ms);
     let flags = spec.as_ref().map(|spec| &spec.flags);
-    let inputs = (granted, release.as_bytes(), order.action.is_some(), flags);
+    let inputs = (granted, release.as_bytes(), order.action.is_some(), &order.also_leaves, flags);
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(inputs);
     let role = if status.group().is_some() { Role::ControlPlane } else { Role::Worker };
     ((order.rollout, hash.cast_signed()), spec.map(|spec| (role, spec)))

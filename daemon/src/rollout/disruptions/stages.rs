@@ -134,7 +134,7 @@ impl Stages {
             former_programs::stage(&self.paths.state_dir).unwrap_or(UpgradeStage::Kubelets);
         let due = due_stages(order, reached);
         let previous = if order.is_rollback {
-            PreviousPrograms::find(&self.paths, order.release)?
+            PreviousPrograms::find(&self.paths, &order.left())?
         } else {
             None
         };
@@ -215,6 +215,7 @@ mod tests {
             permission: Drain::Done,
             release: Digest::of(b""),
             is_rollback: false,
+            also_leaves: Vec::new(),
             is_new: true,
             verdict: Open,
             starts_twice: false,

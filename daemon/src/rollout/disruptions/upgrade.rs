@@ -1,6 +1,8 @@
 //! Upgrade of this node to a release that the cluster keeps. The release is copied into the idle slot, and
 //! `muster-init` starts it after a restart. `next` decides; `muster_boot` has the slots.
 
+mod rollback;
+
 use std::env::consts::ARCH;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_boot::{
-    BootPhase, BootSlot, BootSlots, BootStatus, InstalledRelease, ReleaseProgram, TrialLimits,
+    BootPhase, BootSlot, BootSlots, BootStatus, EarlierRelease, InstalledRelease, ReleaseProgram,
+    TrialLimits,
 };
 use muster_init::releases::ReleaseError;
 use muster_init::units::etcd::dir::EtcdDir;
@@ -18,9 +21,9 @@ use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::disrupt_request::Drain;
 use muster_release::{Architecture, Digest};
 use muster_state::feature_level::SUPPORTED;
+use muster_types::Role;
 use muster_types::error::chain;
 use muster_types::kubernetes::{PROGRAMS, UpgradeStage, kubelet_reserve};
-use muster_types::{FeatureLevel, Role};
 use tokio::fs;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -28,6 +31,8 @@ use tracing::{info, warn};
 
 use super::drain::DrainLatch;
 use super::job::{Attempt, DisruptionProgress, Job};
+use super::left_releases::LeftReleases;
+use crate::process::clock;
 use crate::process::version::VERSION;
 use crate::releases::NodeReleases;
 use crate::startup::node_paths::NodePaths;
@@ -72,6 +77,8 @@ pub struct UpgradeOrder {
     pub release: Digest,
     /// True to leave that release, for the one before it.
     pub is_rollback: bool,
+    /// Digests of the other releases that a rollback leaves.
+    pub also_leaves: Vec<Vec<u8>>,
     /// True if this `musterd` runs since before the order was given.
     pub is_new: bool,
     pub verdict: TrialVerdict,
@@ -83,6 +90,13 @@ pub struct UpgradeOrder {
     /// The last stage whose units run the programs of the release. A rollback leaves the release only with
     /// [`UpgradeStage::Kubelets`], which means no stage.
     pub stage: UpgradeStage,
+}
+
+impl UpgradeOrder {
+    /// Returns the releases that it leaves, if it is a rollback.
+    pub(super) fn left(&self) -> LeftReleases {
+        LeftReleases::new(self.release, &self.also_leaves)
+    }
 }
 
 /// Upgrades this node. Cheap to clone.
@@ -129,7 +143,13 @@ struct TrialState {
 
 /// Decides the next action. `status`: the slots, as they are now.
 fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action {
-    let is_target = |digest: Option<Digest>| (digest == Some(order.release)) != order.is_rollback;
+    let is_target = |digest: Option<Digest>| {
+        if order.is_rollback {
+            !order.left().contains(digest)
+        } else {
+            digest == Some(order.release)
+        }
+    };
     if is_target(status.digest) {
         let BootPhase::OnTrial { attempts_left } = status.phase else {
             return Action::Report(DisruptionProgress::Done);
@@ -159,6 +179,9 @@ fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action 
             status.version, fallback.reason
         ))),
         None if order.drain != DisruptionProgress::Done => Action::Report(order.drain.clone()),
+        None if order.is_rollback && matches!(status.phase, BootPhase::OnTrial { .. }) => {
+            Action::Reject("an operator has rolled it back".to_owned())
+        }
         None => Action::Install,
     }
 }
@@ -243,6 +266,22 @@ impl NodeUpgrader {
         spawn_blocking(move || this.slots().ok()?.status().ok()).await.ok().flatten()
     }
 
+    /// Returns the failure of a release on this node: a fallback, or a crash loop that has not led to one yet.
+    pub async fn failure_of(&self, release: &[u8]) -> Option<String> {
+        let (this, release) = (self.clone(), Digest::from_slice(release)?);
+        let read = move || {
+            let slots = this.slots().ok()?;
+            let status = slots.status().ok()?;
+            if status.digest == Some(release) {
+                let crashes = slots.crashes_in_a_row(clock::now().into()).ok()?;
+                return (crashes > 1).then(|| format!("it has crashed {crashes} times in a row"));
+            }
+            let failed = status.fallback?;
+            (failed.is_denied && failed.release.digest == release).then_some(failed.reason)
+        };
+        spawn_blocking(read).await.ok().flatten()
+    }
+
     pub(super) fn slots(&self) -> Result<BootSlots, String> {
         let slots = BootSlots::of_this_process(&self.paths.state_dir, VERSION, SUPPORTED);
         slots.map_err(|error| error.to_string())
@@ -250,14 +289,11 @@ impl NodeUpgrader {
 
     /// Begins the next step of the installation, unless it has begun. Returns the failure of the last one.
     fn install(&self, order: UpgradeOrder) -> DisruptionProgress {
-        let mut progress = DisruptionProgress::Done;
-        if !order.is_rollback {
-            let (this, order) = (self.clone(), order.clone());
-            progress = self.steps.copy.poll(order.attempt, async move {
-                let copied = this.copy(order).await;
-                copied.inspect_err(|why| warn!(why, "cannot install the release")).into()
-            });
-        }
+        let (this, copy) = (self.clone(), order.clone());
+        let mut progress = self.steps.copy.poll(order.attempt, async move {
+            let copied = this.copy(copy).await;
+            copied.inspect_err(|why| warn!(why, "cannot install the release")).into()
+        });
         if progress == DisruptionProgress::Done {
             progress = self.steps.permission.update(order.attempt, order.permission);
         }
@@ -333,28 +369,6 @@ impl NodeUpgrader {
         [MUSTERD, ETCD].into_iter().chain(kubernetes.into_iter().flatten())
     }
 
-    /// Refuses to leave a release if the one before is gone, or cannot read this node's data.
-    pub(super) async fn check_rollback(
-        &self,
-        release: Digest,
-        level: Option<FeatureLevel>,
-    ) -> Result<(), String> {
-        // Without slots it has never switched.
-        let Ok(slots) = self.slots() else { return Ok(()) };
-        let status = slots.status().map_err(|error| chain(&error))?;
-        if status.digest != Some(release) {
-            return Ok(());
-        }
-        let (slot, before) = previous(status)?;
-        if level.is_some_and(|level| before.feature_level < level) {
-            return Err(format!(
-                "release {} cannot read its data since `musterctl upgrade finish`",
-                before.version
-            ));
-        }
-        self.check_etcd(slots.program(slot, ETCD).as_deref()).await
-    }
-
     /// Applies etcd's rules for versions to a program; `None` for the installed one.
     async fn check_etcd(&self, program: Option<&Path>) -> Result<(), String> {
         let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
@@ -378,24 +392,38 @@ impl NodeUpgrader {
         let switched = spawn_blocking(move || {
             let status = slots.status().map_err(|error| chain(&error))?;
             let release = if order.is_rollback {
-                previous(status)?.1
+                match order.left().target(&slots)? {
+                    Some(EarlierRelease::InSlot(_, release)) => Some(release),
+                    Some(EarlierRelease::Evicted(_)) | None => None,
+                }
             } else {
-                let copy = status.others.into_iter().find(|other| other.digest == order.release);
-                copy.ok_or("the release is no longer in its slot")?
+                status.others.into_iter().find(|other| other.digest == order.release)
             };
+            let release = release.ok_or("the release is no longer in its slot")?;
             request_switch(&slots, &release, &order)
         });
         switched.await.map_err(|error| error.to_string())?
     }
 
-    /// Copies a release into the idle slot.
+    /// Provides the release that an order switches to.
     async fn copy(&self, order: UpgradeOrder) -> Result<(), String> {
-        let stored = self.releases.staged(&order.release).await.ok_or("the release was removed")?;
+        if order.is_rollback {
+            return self.reinstall(&order.left()).await;
+        }
+        self.copy_release(order.release, Some(order.stage)).await
+    }
+
+    /// Copies a release into the idle slot. `stage`: that of an upgrade.
+    async fn copy_release(
+        &self,
+        digest: Digest,
+        stage: Option<UpgradeStage>,
+    ) -> Result<(), String> {
+        let stored = self.releases.staged(&digest).await.ok_or("the release was removed")?;
         let mut programs = Vec::new();
         for name in self.programs() {
             let Some(component) = stored.manifest().component(name) else { continue };
-            let path =
-                self.releases.program(&order.release, name).await.map_err(|error| chain(&error))?;
+            let path = self.releases.program(&digest, name).await.map_err(|error| chain(&error))?;
             programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
         }
         let this = self.clone();
@@ -403,13 +431,15 @@ impl NodeUpgrader {
             let manifest = stored.manifest();
             let release = InstalledRelease {
                 version: manifest.version.to_string().into(),
-                digest: order.release,
+                digest,
                 feature_level: manifest.feature_level,
             };
             let slots = this.slots()?;
             let mut in_use = None;
             if this.paths.kubernetes.is_some() {
-                super::kubernetes::hold_back(&this.paths, order.stage)?;
+                if let Some(stage) = stage {
+                    super::kubernetes::hold_back(&this.paths, stage)?;
+                }
                 in_use = super::kubernetes::slot_in_use(&slots, &this.paths.state_dir)?;
             }
             info!(version = %release.version, "copying the release into its slot");
@@ -424,10 +454,6 @@ fn encode_second_start((rollout, granted): Attempt) -> String {
     format!("{rollout} {granted}\n")
 }
 
-fn previous(status: BootStatus) -> Result<(BootSlot, InstalledRelease), &'static str> {
-    status.previous.ok_or("it no longer has the release before; use `musterctl upgrade --release`")
-}
-
 fn request_switch(
     slots: &BootSlots,
     release: &InstalledRelease,
@@ -436,8 +462,8 @@ fn request_switch(
     // An operator has ordered this attempt.
     slots.clear_denied().map_err(|error| chain(&error))?;
     let attempts = TrialLimits::default().attempts + u32::from(order.starts_twice);
-    slots
-        .switch(&release.digest, TrialLimits { attempts, deadline: order.deadline })
+    let switch = if order.is_rollback { BootSlots::switch_back } else { BootSlots::switch };
+    switch(slots, &release.digest, TrialLimits { attempts, deadline: order.deadline })
         .map_err(|error| chain(&error))?;
     Ok(release.version.to_string())
 }

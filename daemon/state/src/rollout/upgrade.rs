@@ -2,14 +2,20 @@
 //! upgrade or a rollback of Kubernetes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use muster_release::{Digest, Version};
 use muster_types::NodeId;
 use muster_types::kubernetes::UpgradeStage;
 use muster_types::text::short_list;
 
-use super::{Disruption, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutPhase};
+use super::{
+    Disruption, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutPhase, SettleTime,
+};
 use crate::{ApplyContext, ClusterState, CommandRefusal, Member, RefusalKind};
+
+/// Longest settle time before the first node of an upgrade or a rollback. No new release has to prove itself yet.
+const FIRST_SETTLE: Duration = Duration::from_secs(3);
 
 impl ClusterState {
     /// Refuses an upgrade that a node must not make: from a version that the release does not follow, or to
@@ -133,6 +139,13 @@ impl ClusterState {
 }
 
 impl Rollout {
+    /// Returns the time for which the other control-plane nodes must be ready before the next grant.
+    pub(super) fn settle_before_grant(&self) -> SettleTime {
+        let settle = self.options.settle.as_duration();
+        let is_first = self.disruption.is_switch() && !self.has_upgraded_a_node();
+        SettleTime(if is_first { settle.min(FIRST_SETTLE) } else { settle })
+    }
+
     /// Returns the first stage and the last one. A rollback passes those of an upgrade backwards.
     const fn outer_stages(&self) -> (UpgradeStage, UpgradeStage) {
         if matches!(self.disruption, Disruption::Rollback { .. }) {

@@ -2,7 +2,7 @@
 
 use futures::FutureExt as _;
 use muster_boot::FailedRelease;
-use muster_types::UnixMillis;
+use muster_types::{FeatureLevel, UnixMillis};
 
 use super::super::test_slots;
 use super::*;
@@ -40,6 +40,7 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
         permission: Drain::Done,
         release: release(2).digest,
         is_rollback: false,
+        also_leaves: Vec::new(),
         is_new,
         verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
         starts_twice: false,
@@ -133,4 +134,14 @@ fn the_second_start_is_ordered_together_with_its_record() {
     let slots = test_slots::open(root.path(), BootSlot::A);
     let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
     assert_eq!((action, *is_ordered.borrow()), (Ok(Action::StartAgain), true));
+}
+
+#[test]
+fn a_rollback_leaves_each_named_release_also_one_on_trial() {
+    let also_leaves = vec![release(3).digest.as_bytes().to_vec()];
+    let order = UpgradeOrder { is_rollback: true, also_leaves, ..order(true, false) };
+    let next = |running, phase| next(&order, &status(running, phase, None), READY);
+    assert_eq!(next(1, BootPhase::Good), Action::Report(DisruptionProgress::Done));
+    assert_eq!(next(3, BootPhase::Good), Action::Install);
+    assert!(matches!(next(2, BootPhase::OnTrial { attempts_left: 2 }), Action::Reject(_)));
 }
