@@ -220,6 +220,11 @@ impl RolloutObserver {
             return Ok(read_reply(self.order(node, request).await?, undrained, &cancellation));
         }
         let running = rollout.filter(|rollout| rollout.phase == RolloutPhase::Running);
+        if let Some(plan) = running.and_then(|rollout| rollout_orders::for_watched(rollout, node)) {
+            let reply = self.check_health(node, CheckHealthRequest { planned: Some(plan) }).await?;
+            let health = CheckHealthReply { is_preparing: false, refusal: String::new(), ..reply };
+            return Ok(Answer { health, disrupted: None });
+        }
         let request = CheckHealthRequest {
             planned: running.and_then(|rollout| rollout_orders::for_waiting(state, rollout, node)),
         };
@@ -272,6 +277,7 @@ pub fn relevant(state: &ClusterState, rollout: &Rollout, liveness: &LivenessView
         |node: &NodeId| liveness.get(node).is_some_and(|seen| seen.state == LivenessState::Alive);
     let count = max.saturating_add(SPARE_WORKERS);
     disrupted
+        .chain(rollout.watched())
         .chain(waiting.clone().take(count))
         .chain(waiting.filter(is_alive).take(count))
         .collect()

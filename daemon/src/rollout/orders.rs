@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_messages::node::DisruptRequest;
 use muster_messages::node::disrupt_request::{Action, Drain, Reboot, Rotate, Stage};
+use muster_release::Digest;
 use muster_state::ClusterState;
 use muster_state::rollout::{
     Disruption, DrainPolicy, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode,
@@ -31,6 +32,18 @@ pub(crate) fn for_waiting(
     let found = rollout.nodes.iter().find(|found| found.node == node)?;
     (found.progress == NodeProgress::Waiting)
         .then(|| order(state, rollout, found, Drain::Unspecified))
+}
+
+/// Returns the plan to which an upgraded node answers with the failures of its release.
+pub(crate) fn for_watched(rollout: &Rollout, node: NodeId) -> Option<DisruptRequest> {
+    let Disruption::Upgrade { release } = &rollout.disruption else { return None };
+    let plan = DisruptRequest { release: release.as_bytes().to_vec(), ..DisruptRequest::default() };
+    rollout.watched().any(|watched| watched == node).then_some(plan)
+}
+
+/// Returns the other releases that the rollback of this one leaves, as messages have them.
+pub(crate) fn also_leaves(state: &ClusterState, release: &Digest) -> Vec<Vec<u8>> {
+    state.also_rolled_back(release).iter().map(|other| other.as_bytes().to_vec()).collect()
 }
 
 /// The order for a node that holds the disruption slot.
@@ -162,6 +175,7 @@ fn order(
                 Some(UpgradeStage::Controllers) => Stage::ApiServers,
                 Some(UpgradeStage::ApiServers) | None => Stage::Unspecified,
             });
+            order.also_leaves = also_leaves(state, release);
             Action::Rollback(release.as_bytes().to_vec())
         }
         Disruption::Rotate { .. } => {

@@ -18,6 +18,7 @@ mod power;
 pub(crate) mod registry;
 mod releases;
 mod reset;
+mod rollback;
 mod rollout;
 mod rotation;
 mod token;

@@ -14,3 +14,4 @@ mod rotation;
 mod schedules;
 mod upgrades;
 mod versions;
+mod ways_back;

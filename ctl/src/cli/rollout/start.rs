@@ -24,7 +24,7 @@ const NEEDS_OUTAGE: &str = "It will wait indefinitely: with one or two control-p
     while one is away.\ntry: musterctl rollout abort; then the same with --allow-outage";
 
 /// Options of a rollout.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Start {
     /// Time for which nodes must be ready before the next one follows
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "10s")]

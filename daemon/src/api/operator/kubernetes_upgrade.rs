@@ -14,6 +14,7 @@ use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
 use crate::rollout::kubernetes_upgrade::{check_all_asked, complete_plan, kubernetes_of_plan};
+use crate::rollout::orders::also_leaves;
 
 impl OperatorContext {
     /// Refuses a plan that would break the skew policy of Kubernetes. Returns warnings: removed APIs that are in use,
@@ -30,6 +31,7 @@ impl OperatorContext {
             (Some(target), _) => request.next_minor = target.minor,
             (None, Disruption::Rollback { release }) if state.kubernetes().is_some() => {
                 request.rollback_of = release.as_bytes().to_vec();
+                request.also_leaves = also_leaves(state, release);
             }
             (None, _) => return Ok(Vec::new()),
         }

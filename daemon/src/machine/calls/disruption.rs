@@ -42,15 +42,10 @@ impl NodeCalls {
                 DisruptionProgress::Failed(why) => health.refusal = why,
                 DisruptionProgress::Done => health.is_prepared = true,
             }
+            let failure = self.disruptions.upgrades.failure_of(&planned.release).await;
+            health.denial = failure.unwrap_or_default();
         }
         let slots = self.disruptions.upgrades.status().await;
-        if let Some(planned) = request.planned.as_ref().filter(|planned| planned.rollout == 0)
-            && let Some(failed) = slots.as_ref().and_then(|slots| slots.fallback.as_ref())
-            && failed.is_denied
-            && planned.release == failed.release.digest.as_bytes()
-        {
-            health.denial.clone_from(&failed.reason);
-        }
         if !health.waiting_for.is_empty() {
             return health;
         }

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::NodeCalls;
 use crate::health::node_status::unit_message;
 use crate::health::status::readiness::unit_reason;
-use crate::rollout::disruptions::kubernetes::version_after_rollback;
+use crate::rollout::disruptions::LeftReleases;
 
 /// Time limit for the metrics of the API server. The node that asks waits a second longer.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +48,8 @@ impl NodeCalls {
         let upgrade_warnings = self.upgrade_warnings(request.next_minor).await;
         let after_rollback = match Digest::from_slice(&request.rollback_of) {
             Some(release) => {
-                Box::pin(version_after_rollback(&self.disruptions.paths, release)).await
+                let left = LeftReleases::new(release, &request.also_leaves);
+                Box::pin(self.disruptions.upgrades.kubernetes_after_rollback(left)).await
             }
             None => None,
         };

@@ -292,7 +292,7 @@ impl Rollouts {
             count > limits::MAX_ROLLOUTS || count > 1 && nodes > limits::MAX_ROLLOUT_NODES
         };
         while is_too_long(&self.ended) {
-            self.ended.pop_front();
+            self.drop_oldest(level);
         }
     }
 }

@@ -8,7 +8,9 @@
 mod audit;
 mod change;
 mod gate;
+mod late_failure;
 mod phases;
+mod rollback;
 #[cfg(test)]
 pub(crate) mod samples;
 #[cfg(test)]

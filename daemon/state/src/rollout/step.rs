@@ -7,7 +7,7 @@ use muster_types::{NodeId, UnixMillis};
 
 use super::{
     Disruption, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode, RolloutObservation,
-    RolloutPhase, SettleTime, obstacles, obstacles_of_holder, window,
+    RolloutPhase, SettleTime, late_failure, obstacles, obstacles_of_holder, window,
 };
 use crate::command::RolloutStep;
 use crate::{ClusterState, Member};
@@ -87,6 +87,9 @@ pub fn next_step(
     if rollout.phase != RolloutPhase::Running {
         return RolloutDecision::Wait(waits);
     }
+    if let Some(halt) = late_failure::halt(state, rollout, observed) {
+        return halt;
+    }
     if rollout.must_reencrypt() {
         return reencryption(state, observed);
     }
@@ -135,6 +138,9 @@ fn settled(
     {
         return Ok(Some(why.clone()));
     }
+    // After a fallback there is nothing to prove, and the failure pauses the rollout.
+    let has_fallen_back = disruption.is_switch() && result.is_err();
+    let settle = if has_fallen_back { SettleTime(Duration::ZERO) } else { settle };
     if let Some(problem) = health.problem(settle) {
         return Err(problem);
     }
@@ -183,11 +189,12 @@ fn next_grant(
         .unprepared
         .keys()
         .next()
-        .map(|node| format!("{} is preparing", state.name_or_id(node)));
+        .map(|node| format!("{} is preparing", state.name_or_id(node)))
+        .or_else(|| late_failure::silence(state, rollout, observed));
     let conditions: Vec<_> =
         closed.into_iter().chain(state.missing_release(rollout).or(preparing)).collect();
     next.sort_by_key(|node| *node == leader);
-    let options = (SettleTime(rollout.options.settle.as_duration()), rollout.options.allow_outage);
+    let options = (rollout.settle_before_grant(), rollout.options.allow_outage);
     let mut reasons = Vec::new();
     for node in next {
         let found = obstacles(state, observed, &node, options);
