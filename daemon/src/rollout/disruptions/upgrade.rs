@@ -273,7 +273,7 @@ impl NodeUpgrader {
             let slots = this.slots().ok()?;
             let status = slots.status().ok()?;
             if status.digest == Some(release) {
-                let crashes = slots.crashes_in_a_row(clock::now().into()).ok()?;
+                let crashes = slots.crashes_in_a_row(clock::now_millis()).ok()?;
                 return (crashes > 1).then(|| format!("it has crashed {crashes} times in a row"));
             }
             let failed = status.fallback?;
