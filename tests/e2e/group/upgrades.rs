@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_state::feature_level::SUPPORTED;
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::{HEALTHY, newer_etcd};
@@ -14,7 +15,7 @@ use muster_tests::writers::BackgroundWriters;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, report, scenario, until};
 use serde_json::Value;
 
-/// Returns the highest feature level that a control-plane node supports: only the new program has 5.
+/// Returns the highest feature level that a control-plane node supports: the new program has one more.
 fn newest_level(cluster: &LabCluster) -> Result<Value> {
     Ok(cluster.ctl(&["version", "-o", "json"])?.json()?["featureLevels"].clone())
 }
@@ -70,7 +71,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         ensure!(seen.len() == 4 && seen.iter().all(|away| away.len() < 2), "{seen:?}");
         let levels = newest_level(&cluster)?;
         ensure!(
-            levels["newest"] == 5 && levels["behind"].as_array().is_some_and(Vec::is_empty),
+            levels["newest"] == SUPPORTED.0 + 1 && levels["behind"].as_array().is_some_and(Vec::is_empty),
             "{levels}"
         );
         cluster.ctl(&["release", "remove", "0.2.0"])?.success()?;
@@ -86,7 +87,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         })?;
         cluster.run("rollback --settle 1s --watch")?.success()?;
         eventually("the installed program on every node", || {
-            ensure!(newest_level(&cluster)?["newest"] == 4);
+            ensure!(newest_level(&cluster)?["newest"] == SUPPORTED.0);
             Ok(())
         })?;
 

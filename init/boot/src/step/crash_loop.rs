@@ -31,7 +31,7 @@ pub(super) fn on_crash(
     }
     let content = record.content.get(&slot).filter(|_| slot != BootSlot::Installed);
     let Some(release) = content.map(|content| content.release.clone()) else { return false };
-    let count = record.crashes_in_a_row(slot, at).saturating_add(1);
+    let count = record.crashes_in_a_row(slot, at).saturating_add(1).min(MAX_CRASHES);
     if !is_final {
         record.crashes = Some(Crashes { slot, count, at });
     }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::*;
+use crate::lineage::Lineage;
 use crate::record::{InstalledRelease, SlotContent, TrialLimits};
 
 /// The release that the cluster never confirms.
@@ -42,6 +43,11 @@ impl Node {
             BootAction::Run { slot, .. } => Some(slot),
             BootAction::Exit => None,
         };
+        // Texts and the older releases would multiply the states.
+        next.record.lineage = Lineage::default();
+        if let Some(fallback) = &mut next.record.fallback {
+            fallback.reason.clear();
+        }
         next
     }
 
@@ -125,6 +131,7 @@ fn in_every_order_of_events_a_good_program_is_left() {
     let mut fallbacks = 0;
     while let Some(node) = left.pop() {
         node.check();
+        assert!(seen.len() < 500_000, "the states have no bound: {node:?}");
         fallbacks += usize::from(node.record.fallback.is_some());
         for next in node.successors() {
             if seen.insert(next.clone()) {
