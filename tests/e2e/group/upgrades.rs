@@ -71,7 +71,8 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         ensure!(seen.len() == 4 && seen.iter().all(|away| away.len() < 2), "{seen:?}");
         let levels = newest_level(&cluster)?;
         ensure!(
-            levels["newest"] == SUPPORTED.0 + 1 && levels["behind"].as_array().is_some_and(Vec::is_empty),
+            levels["newest"] == SUPPORTED.0 + 1
+                && levels["behind"].as_array().is_some_and(Vec::is_empty),
             "{levels}"
         );
         cluster.ctl(&["release", "remove", "0.2.0"])?.success()?;

@@ -91,9 +91,9 @@ fn rollbacks_pass_failed_and_aborted_upgrades_down_to_the_installed_program() {
         start_with_slots(&mut cluster)?;
         let upgrade = |version, script, more| {
             import_script(&cluster, version, script, DaemonVersion::Current)?;
-            cluster.run(&format!("upgrade --release {version} {OPTIONS} {more}"))
+            cluster.run(&format!("upgrade --release {version} {OPTIONS}{more}"))
         };
-        upgrade("0.2.0", "", "--canary 1")?.success()?;
+        upgrade("0.2.0", "", " --canary 1")?.success()?;
         cluster.run("rollout abort")?.success()?;
         upgrade("0.2.1", "", "")?.success()?;
         upgrade("0.3.0", "", "")?.success()?;
