@@ -11,7 +11,9 @@ mod deferral;
 mod drain;
 mod gate;
 mod history;
+mod late_failure;
 mod phases;
+mod rollback;
 #[cfg(test)]
 pub(crate) mod samples;
 #[cfg(test)]
