@@ -1,6 +1,6 @@
 //! `describe`: everything that the cluster knows about one node.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use muster_messages::operator::{
@@ -41,7 +41,7 @@ impl Describe {
         let what = "describe the node";
         api.select_node(self.node.clone());
         let names = api.fix_selected_nodes(what).await?;
-        let members = api.list_members().await?.members;
+        let members = api.list_members_with_releases().await?.members;
         let member = members.into_iter().find(|member| names.contains(&member.name));
         let member = member.ok_or_else(|| api.invalid_reply("the member is not listed"))?;
         let status = match api.node_status(what).await {
@@ -132,17 +132,21 @@ impl NodeDetails {
             format!("version {}{}", config.version, problems.chain(pending).collect::<String>())
         });
         let clock = status.clock_offset_ms.map(|offset| format!("{offset:+} ms"));
+        let release = status.release.as_ref().or(member.release.as_ref());
+        let fsync = status.disk_commit_us.map(|us| format!("{:.1?}", Duration::from_micros(us)));
         let facts = [
             ("name", member.name.clone()),
             ("id", member.id.clone()),
             ("role", member.role.clone()),
             ("address", or_dash(&member.address)),
             ("version", or_dash(&member.version)),
+            ("release", or_dash(release.cloned().unwrap_or_default())),
             ("state", format!("{}, seen {}", member.state, member.seen())),
             ("waits for", status.waits_for()),
             ("raft", or_dash(raft.unwrap_or_default())),
             ("etcd", or_dash(member.etcd.clone().unwrap_or_default())),
             ("config", or_dash(config.unwrap_or_default())),
+            ("fsync", or_dash(fsync.unwrap_or_default())),
             ("clock", or_dash(clock.unwrap_or_default())),
         ];
         facts.map(|(name, value)| format!("{name:<9}  {value}")).join("\n")
@@ -196,6 +200,7 @@ mod tests {
             raft_voter: true,
             etcd: member::EtcdMemberPhase::Voter.into(),
             version: "0.1.0".to_owned(),
+            release: "0.2.0".to_owned(),
             config_version: 2,
             last_seen_ms: Some(0),
         };
@@ -216,6 +221,7 @@ mod tests {
             units: vec![etcd],
             leaves: vec![leaf],
             clock_offset_ms: -3,
+            disk_commit_us: Some(2_400),
             ..NodeStatusReply::default()
         };
         let entry = AuditEntry {
@@ -227,7 +233,7 @@ mod tests {
             ..AuditEntry::default()
         };
         insta::assert_snapshot!(all_formats(&NodeDetails {
-            now: SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000),
+            now: SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000),
             member: member.into(),
             status: status.into(),
             config: Some(NodeConfigStatus { version: 2, ..NodeConfigStatus::default() }.into()),

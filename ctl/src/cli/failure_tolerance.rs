@@ -26,7 +26,7 @@ impl FailureToleranceView {
     /// Describes the tolerance in one line, with the warning.
     pub(crate) fn describe(&self) -> String {
         let Self { control_planes, answering, tolerance, warning } = self;
-        let nodes = format!("{tolerance}, with {answering} of {control_planes} voters up");
+        let nodes = format!("{tolerance}, with {answering} of {control_planes} Raft voters up");
         match warning {
             Some(warning) => format!("{nodes}: {warning}"),
             None => nodes,

@@ -10,12 +10,13 @@ use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::conditions::ConditionView;
 use super::failure::{CommandError, CommandFailure, ExitCode, summary};
 use super::failure_tolerance::FailureToleranceView;
 use super::parse;
 use super::watch::Watch;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
-use crate::output::{Printer, ProgressDisplay, Render, non_empty, print_notice, table};
+use crate::output::{Printer, ProgressDisplay, Render, print_notice, table};
 
 /// Default limit of `--wait`; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
@@ -172,18 +173,20 @@ fn fail_on_warnings(reply: &mut HealthReply) {
     let tolerance = reply.failure_tolerance.clone().map(FailureToleranceView::from);
     if let Some(tolerance) = tolerance.filter(|tolerance| tolerance.warning.is_some()) {
         let (name, detail) = (TOLERANCE.to_owned(), tolerance.describe());
-        reply.checks.push(Check { name, detail, warning: true, ..Check::default() });
+        let id = "failure-tolerance".to_owned();
+        reply.checks.push(Check { id, name, detail, warning: true, ..Check::default() });
     }
 }
 
 /// Returns the check of `--members`.
 fn enough_members(found: usize, expected: u32) -> Check {
     let name = "all expected members have joined".to_owned();
+    let id = "members-expected".to_owned();
     if found >= expected as usize {
-        return Check { name, passed: true, ..Check::default() };
+        return Check { id, name, passed: true, ..Check::default() };
     }
     let (detail, next) = (format!("{found} of {expected}"), "musterctl status".to_owned());
-    Check { name, detail, next, ..Check::default() }
+    Check { id, name, detail, next, ..Check::default() }
 }
 
 /// Shows the checks. The verdict decides the exit code, even if it cannot be shown.
@@ -234,39 +237,14 @@ impl CommandError for NotHealthy {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct HealthView {
     pub(crate) healthy: bool,
-    checks: Vec<CheckView>,
+    checks: Vec<ConditionView>,
     /// None if the node does not report it.
     failure_tolerance: Option<FailureToleranceView>,
 }
 
-#[derive(Debug, Serialize)]
-struct CheckView {
-    name: String,
-    passed: bool,
-    /// The condition could not be checked.
-    unknown: bool,
-    /// It has findings that fail it only with `--strict`.
-    warning: bool,
-    detail: String,
-    /// The command to try.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-}
-
 impl From<HealthReply> for HealthView {
     fn from(reply: HealthReply) -> Self {
-        let checks: Vec<CheckView> = reply
-            .checks
-            .into_iter()
-            .map(|Check { name, passed, detail, unknown, warning, next }| CheckView {
-                next: non_empty(next),
-                name,
-                passed,
-                unknown,
-                warning,
-                detail,
-            })
-            .collect();
+        let checks: Vec<_> = reply.checks.into_iter().map(ConditionView::from).collect();
         // An empty list proves nothing, so it counts as unhealthy.
         let healthy = !checks.is_empty() && checks.iter().all(|check| check.passed);
         let failure_tolerance = reply.failure_tolerance.map(FailureToleranceView::from);
@@ -308,17 +286,7 @@ impl HealthView {
 
 impl Render for HealthView {
     fn text(&self) -> String {
-        let rows = self.checks.iter().map(|check| {
-            let result = match (check.passed, check.unknown) {
-                (true, _) if check.warning => "WARNING",
-                (true, _) => "ok",
-                (false, true) => "UNKNOWN",
-                (false, false) => "FAILED",
-            };
-            let next =
-                check.next.as_ref().map(|next| format!("; try `{next}`")).unwrap_or_default();
-            [check.name.clone(), result.to_owned(), format!("{}{next}", check.detail)]
-        });
+        let rows = self.checks.iter().map(ConditionView::row);
         let is_check = self.checks.iter().any(|check| check.name == TOLERANCE);
         let tolerance = self.failure_tolerance.iter().filter(|_| !is_check).map(|tolerance| {
             let result = if tolerance.warning.is_some() { "WARNING" } else { "ok" };
@@ -338,12 +306,10 @@ mod tests {
 
     fn reply(passed: bool) -> HealthReply {
         let check = |name: &str, passed, detail: &str| Check {
-            next: String::new(),
-            warning: false,
             name: name.to_owned(),
             passed,
             detail: detail.to_owned(),
-            unknown: false,
+            ..Check::default()
         };
         let checks = vec![
             check("raft", true, "leader cp-1, 3 voters"),
@@ -390,7 +356,7 @@ mod tests {
         fail_on_warnings(&mut fragile);
         let view = HealthView::from(fragile);
         assert!(!view.healthy);
-        assert!(view.failed_checks().contains("failure tolerance: 0, with 2 of 2 voters up"));
+        assert!(view.failed_checks().contains("failure tolerance: 0, with 2 of 2 Raft voters up"));
         assert_eq!(view.text().matches(TOLERANCE).count(), 1);
     }
 
@@ -399,12 +365,10 @@ mod tests {
     fn ill_health_is_reported_again_when_a_check_or_a_node_changes() {
         let change_key = |checks: &[(&str, &str)]| {
             let checks = checks.iter().map(|(name, detail)| Check {
-                next: String::new(),
-                warning: false,
                 name: (*name).to_owned(),
                 passed: detail.is_empty(),
                 detail: (*detail).to_owned(),
-                unknown: false,
+                ..Check::default()
             });
             let checks = checks.collect();
             let view = HealthView::from(HealthReply { checks, failure_tolerance: None });

@@ -33,7 +33,7 @@ impl Members {
 }
 
 async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-    let reply = api.list_members().await?;
+    let reply = api.list_members_with_releases().await?;
     Ok(out.show(&MembersView::from(reply))?)
 }
 
@@ -58,6 +58,8 @@ pub(super) struct MemberView {
     pub(super) raft: RaftView,
     pub(super) etcd: Option<String>,
     pub(super) version: String,
+    /// `None` without `muster-init`, or if it is unknown.
+    pub(super) release: Option<String>,
     pub(super) config_version: u64,
     last_seen_ms: Option<u64>,
 }
@@ -93,6 +95,7 @@ impl From<Member> for MemberView {
             raft: RaftView { role: raft_role, voter: member.raft_voter },
             etcd: non_empty(member::EtcdMemberPhase::word_of(member.etcd)),
             version,
+            release: non_empty(member.release),
             config_version: member.config_version,
             last_seen_ms: member.last_seen_ms,
         }
@@ -112,6 +115,14 @@ impl MemberView {
     }
 }
 
+/// Names the version of `musterd`, and the release if that has another number.
+pub(super) fn version_cell(version: &str, release: Option<&str>) -> String {
+    match release.filter(|release| *release != version) {
+        Some(release) => format!("{version} (release {release})"),
+        None => version.to_owned(),
+    }
+}
+
 impl Render for MembersView {
     fn text(&self) -> String {
         let rows = self.members.iter().map(|m| {
@@ -123,7 +134,7 @@ impl Render for MembersView {
                 m.state.clone(),
                 or_dash(raft),
                 or_dash(m.etcd.clone().unwrap_or_default()),
-                m.version.clone(),
+                version_cell(&m.version, m.release.as_deref()),
                 m.config_version.to_string(),
                 m.seen(),
                 m.id.chars().take(10).collect(),
@@ -163,6 +174,7 @@ mod tests {
             raft_voter: true,
             etcd: member::EtcdMemberPhase::Voter.into(),
             version: "0.1.0".to_owned(),
+            release: "0.1.0".to_owned(),
             config_version: 1,
             last_seen_ms: Some(312),
         };
@@ -171,6 +183,7 @@ mod tests {
             raft_role: 0,
             raft_voter: false,
             etcd: 0,
+            release: "0.2.0".to_owned(),
             state: member::State::Down.into(),
             last_seen_ms: Some(75_000),
             ..member("worker-1")

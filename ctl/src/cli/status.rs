@@ -10,7 +10,9 @@ use serde::Serialize;
 
 use super::answers::show_answers;
 use super::audit::EntryView;
+use super::conditions::ConditionView;
 use super::failure::CommandFailure;
+use super::members::version_cell;
 use super::pki::LeafView;
 use super::watch::Watch;
 use crate::client::{
@@ -52,8 +54,10 @@ async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandF
     let fetched =
         if api.has_target_node() { fetch_selected(api).await } else { fetch_all(api).await };
     match fetched {
-        Ok((cluster, answered, refused, paused_rollout)) => show_answers(answered, out, |nodes| {
-            StatusView { paused_rollout, ..StatusView::of(cluster, nodes, refused) }
+        Ok((cluster, answered, reply)) => show_answers(answered, out, |nodes| StatusView {
+            paused_rollout: Some(reply.paused_rollout).filter(|id| *id != 0),
+            conditions: reply.conditions.into_iter().map(ConditionView::from).collect(),
+            ..StatusView::of(cluster, nodes, reply.refused)
         }),
         Err(CallError::NoCluster { nodes, attempts }) => {
             Ok(out.show(&StatusView::without_cluster(nodes, attempts))?)
@@ -62,31 +66,26 @@ async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandF
     }
 }
 
-/// The cluster, the status of its nodes, the machines that it has refused, and the id of a paused rollout.
-type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, Vec<AuditEntry>, Option<u64>);
+/// The cluster, the status of its nodes, and the rest of the reply.
+type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, StatusReply);
 
 /// Asks the nodes that `--node` selects for their status.
 async fn fetch_selected(api: &mut ApiClient) -> Result<Fetched, CallError> {
     let answered = api.node_status("ask the node for its status").await?;
-    Ok((api.list_members().await?, answered, Vec::new(), None))
+    Ok((api.list_members().await?, answered, StatusReply::default()))
 }
 
 /// Asks a node for the status of all.
 async fn fetch_all(api: &mut ApiClient) -> Result<Fetched, CallError> {
     let what = "ask the nodes for their status";
-    let StatusReply { nodes, refused, paused_rollout } = api
+    let mut reply: StatusReply = api
         .call(CallIdempotency::Idempotent, what, StatusRequest {}, async |client, request| {
             client.status(request).await
         })
         .await?;
-    let answers = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
+    let answers = reply.nodes.drain(..).map(|node| (node.name.clone(), node)).collect();
     let answered = NodeAnswers { answers, failures: Vec::new() };
-    Ok((
-        api.list_members().await?,
-        answered,
-        refused,
-        (paused_rollout != 0).then_some(paused_rollout),
-    ))
+    Ok((api.list_members().await?, answered, reply))
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -98,6 +97,8 @@ struct StatusView {
     refused: Vec<EntryView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     paused_rollout: Option<u64>,
+    /// Empty from an older node, with `--node`, and without a cluster.
+    conditions: Vec<ConditionView>,
     /// No majority has confirmed the list of members.
     #[serde(skip)]
     is_stale: bool,
@@ -111,6 +112,10 @@ pub(super) struct NodeView {
     waiting_for: Option<String>,
     unreachable: Option<String>,
     version: Option<String>,
+    /// `None` without `muster-init`.
+    pub(super) release: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) disk_commit_us: Option<u64>,
     pub(super) units: Vec<UnitView>,
     clock_ms: Option<i64>,
     pub(super) clock_offset_ms: Option<i64>,
@@ -151,6 +156,8 @@ impl From<BootStatus> for BootView {
 pub(super) struct UnitView {
     pub(super) name: String,
     pub(super) phase: String,
+    /// The same as `phase`, under its earlier name.
+    state: String,
     pub(super) pid: Option<u32>,
     pub(super) restarts: u32,
     pub(super) last_exit: Option<String>,
@@ -237,6 +244,8 @@ impl From<NodeStatusReply> for NodeView {
             waiting_for: non_empty(waiting_for),
             unreachable: non_empty(unreachable),
             version: non_empty(version),
+            release: reply.boot.as_ref().map(|boot| sanitize(&boot.release)),
+            disk_commit_us: reply.disk_commit_us,
             units: units.into_iter().map(UnitView::from).collect(),
             clock_ms: answered.then_some(reply.clock_ms),
             clock_offset_ms: answered.then_some(reply.clock_offset_ms),
@@ -253,7 +262,15 @@ impl From<Unit> for UnitView {
         let phase = unit::Phase::word_of(phase);
         let pid = (pid != 0).then_some(pid);
         let last_lines = last_lines.iter().map(String::as_str).map(sanitize).collect();
-        Self { name, phase, pid, restarts, last_exit: non_empty(last_exit), last_lines }
+        Self {
+            name,
+            state: phase.clone(),
+            phase,
+            pid,
+            restarts,
+            last_exit: non_empty(last_exit),
+            last_lines,
+        }
     }
 }
 
@@ -268,9 +285,18 @@ impl StatusView {
             cluster_name: non_empty(cluster.cluster_name),
             cluster_id: non_empty(cluster.cluster_id),
             nodes: nodes.into_iter().map(|(_, node)| node.into()).collect(),
-            paused_rollout: None,
             is_stale: cluster.stale,
+            ..Self::default()
         }
+    }
+
+    /// Returns the conditions with findings, except those that repeat the lines of the nodes.
+    fn condition_lines(&self) -> impl Iterator<Item = String> {
+        let repeats = |id: &str| {
+            id.ends_with("-ready") || id.ends_with("-reachable") || id == "machine-preflight"
+        };
+        let others = self.conditions.iter().filter(move |condition| !repeats(condition.id()));
+        others.filter_map(|condition| condition.line("musterctl status"))
     }
 
     fn without_cluster(nodes: Vec<UnformedNode>, attempts: Vec<FailedAttempt>) -> Self {
@@ -285,6 +311,8 @@ impl StatusView {
             clock_offset_ms: None,
             leaves: Vec::new(),
             boot: None,
+            release: None,
+            disk_commit_us: None,
             warnings: Vec::new(),
         };
         let mut all: Vec<NodeView> = nodes
@@ -314,7 +342,7 @@ impl Render for StatusView {
             [
                 or_dash(node.name.clone().unwrap_or_default()),
                 ready.to_owned(),
-                or_dash(node.version.clone().unwrap_or_default()),
+                version_cell(node.version.as_deref().unwrap_or("-"), node.release.as_deref()),
                 or_dash(units.join(", ")),
                 node.waits_for(),
             ]
@@ -341,7 +369,8 @@ impl Render for StatusView {
                     |id| format!("Rollout {id} is paused; see `musterctl rollout status`.");
                 [format!("Cluster {name} ({id})")]
                     .into_iter()
-                    .chain(self.paused_rollout.map(paused))
+                    .chain(self.condition_lines())
+                    .chain(self.paused_rollout.filter(|_| self.conditions.is_empty()).map(paused))
                     .chain(self.nodes.iter().filter_map(NodeView::switch))
                     .chain(self.nodes.iter().flat_map(NodeView::warning_lines).take(MAX_WARNINGS))
                     .chain(next.take(MAX_NEXT_STEPS))
@@ -354,125 +383,4 @@ impl Render for StatusView {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::AttemptFailureKind;
-    use crate::output::testing::all_formats;
-
-    #[test]
-    fn a_cluster_is_shown_in_every_form() {
-        let etcd = Unit {
-            name: "etcd".to_owned(),
-            phase: unit::Phase::Running.into(),
-            pid: 4711,
-            restarts: 1,
-            last_exit: "signal 9".to_owned(),
-            ..Unit::default()
-        };
-        let node = NodeStatusReply {
-            name: "cp-1".to_owned(),
-            ready: true,
-            version: "0.1.0".to_owned(),
-            units: vec![etcd],
-            clock_ms: 1_000,
-            clock_offset_ms: -3,
-            ..NodeStatusReply::default()
-        };
-        let gone = NodeStatusReply {
-            name: "cp-2".to_owned(),
-            unreachable: "no answer within 2 s".to_owned(),
-            ..NodeStatusReply::default()
-        };
-        let view = StatusView {
-            is_stale: false,
-            paused_rollout: None,
-            cluster_name: Some("demo".to_owned()),
-            cluster_id: Some("x".repeat(52)),
-            nodes: vec![node.into(), gone.into()],
-            refused: vec![
-                AuditEntry {
-                    time_ms: 1_700_000_000_000,
-                    subject: "node box4".to_owned(),
-                    outcome: "the token does not admit a control-plane node".to_owned(),
-                    ..AuditEntry::default()
-                }
-                .into(),
-            ],
-        };
-        insta::assert_snapshot!(all_formats(&view));
-    }
-
-    #[test]
-    fn a_ready_node_shows_the_warnings_about_its_machine() {
-        let node = NodeStatusReply {
-            name: "cp-1".to_owned(),
-            ready: true,
-            machine_warnings: vec!["swap\nis on".to_owned()],
-            ..NodeStatusReply::default()
-        };
-        let view = StatusView {
-            is_stale: false,
-            paused_rollout: None,
-            cluster_name: Some("demo".to_owned()),
-            cluster_id: Some("x".to_owned()),
-            nodes: vec![node.into()],
-            refused: Vec::new(),
-        };
-        assert_eq!(view.prose(), "Cluster demo (x)\nwarning: cp-1: swap is on");
-    }
-
-    #[test]
-    fn without_a_cluster_every_node_says_what_it_waits_for() {
-        let waiting = UnformedNode {
-            endpoint: "10.0.0.1".to_owned(),
-            name: "cp-1".to_owned(),
-            role: "control-plane".to_owned(),
-            version: "0.1.0".to_owned(),
-            waiting_for: "1 more control-plane node (2 of 3 are here)".to_owned(),
-        };
-        let attempt = FailedAttempt {
-            endpoint: "10.0.0.3".to_owned(),
-            why: "no answer".to_owned(),
-            failure: AttemptFailureKind::NoAnswer,
-        };
-        let view = StatusView::without_cluster(vec![waiting], vec![attempt]);
-        insta::assert_snapshot!(all_formats(&view));
-    }
-
-    #[test]
-    fn a_crashed_unit_shows_its_last_lines() {
-        let last_lines = vec!["first".to_owned(), "the\tcause".to_owned()];
-        let units = vec![Unit { name: "kubelet".to_owned(), last_lines, ..Unit::default() }];
-        let node = NodeStatusReply { name: "cp-1".to_owned(), units, ..NodeStatusReply::default() };
-        let view = StatusView::of(MembersReply::default(), vec![(String::new(), node)], Vec::new());
-        let text = view.text().split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.ends_with("LAST LINES cp-1 kubelet first cp-1 kubelet the cause"), "{text}");
-    }
-
-    #[test]
-    fn a_node_that_was_not_asked_is_not_proposed_for_removal() {
-        // Other versions send and compare these words, so they must not change.
-        let unreachable = "not asked in time; raise --timeout".to_owned();
-        let name = "worker-1".to_owned();
-        let node = NodeView::from(NodeStatusReply { name, unreachable, ..Default::default() });
-        assert_eq!(node.next_step(false), None);
-        assert_eq!(node.waits_for(), NOT_ASKED);
-    }
-
-    #[test]
-    fn without_a_majority_the_advice_is_a_recovery() {
-        let cluster = MembersReply {
-            cluster_name: "demo".to_owned(),
-            cluster_id: "x".to_owned(),
-            stale: true,
-            ..MembersReply::default()
-        };
-        let gone = NodeStatusReply {
-            name: "cp-2".to_owned(),
-            unreachable: "no answer".to_owned(),
-            ..NodeStatusReply::default()
-        };
-        let prose = StatusView::of(cluster, vec![(String::new(), gone)], Vec::new()).prose();
-        assert!(prose.ends_with("musterctl recover") && !prose.contains("remove"), "{prose}");
-    }
-}
+mod tests;

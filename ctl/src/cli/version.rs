@@ -8,7 +8,7 @@ use super::answers::failure_of;
 use super::failure::CommandFailure;
 use crate::client::{ApiClient, CallError, NodeAnswers};
 use crate::context::ContextError;
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, non_empty};
 
 /// Show the version of this program and of the node that answers (or of those that --node selects)
 #[derive(Debug, Args)]
@@ -62,7 +62,8 @@ struct Asked {
 /// Without a cluster, the nodes have told their versions at the first contact.
 fn before_birth(error: CallError) -> Result<Asked, CallError> {
     let CallError::NoCluster { nodes, .. } = error else { return Err(error) };
-    let servers = nodes.into_iter().map(|of| Server { node: of.name, version: of.version });
+    let servers =
+        nodes.into_iter().map(|of| Server { node: of.name, version: of.version, release: None });
     Ok(Asked { servers: servers.collect(), levels: None, failed: None })
 }
 
@@ -74,13 +75,15 @@ async fn ask(api: &mut ApiClient) -> Result<Asked, CallError> {
         let total = answers.len() + failures.len();
         let server = |(node, status): (String, NodeStatusReply)| {
             let version = status.version;
-            Server { node, version }
+            Server { node, version, release: status.boot.map(|boot| boot.release) }
         };
         let servers = answers.into_iter().map(server).collect();
         return Ok(Asked { servers, levels: None, failed: failure_of(failures, total) });
     }
-    let VersionReply { version, node, feature_levels, .. } = api.fetch_version(what).await?;
-    Ok(Asked { servers: vec![Server { node, version }], levels: feature_levels, failed: None })
+    let VersionReply { version, node, feature_levels, release, .. } =
+        api.fetch_version(what).await?;
+    let servers = vec![Server { node, version, release: non_empty(release) }];
+    Ok(Asked { servers, levels: feature_levels, failed: None })
 }
 
 #[derive(Debug, Serialize)]
@@ -103,6 +106,9 @@ impl VersionView {
 struct Server {
     node: String,
     version: String,
+    /// `None` without `muster-init`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    release: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -122,8 +128,9 @@ impl From<FeatureLevels> for FeatureLevelsView {
 impl Render for VersionView {
     fn text(&self) -> String {
         let mut lines = vec![format!("musterctl {}", self.client)];
-        for Server { node, version } in &self.servers {
-            lines.push(format!("musterd   {version} ({node})"));
+        for Server { node, version, release } in &self.servers {
+            let release = release.as_ref().map(|of| format!(", release {of}")).unwrap_or_default();
+            lines.push(format!("musterd   {version} ({node}){release}"));
         }
         if let Some(levels) = &self.feature_levels {
             lines.push(format!("cluster   feature level {}", levels.current));
@@ -160,7 +167,8 @@ mod tests {
     fn a_version_shows_what_holds_a_feature_level_back() {
         let view = |behind: &[&str]| {
             let behind = behind.iter().map(ToString::to_string).collect();
-            let server = Server { node: "cp-1".to_owned(), version: "0.2.0".to_owned() };
+            let server =
+                Server { node: "cp-1".to_owned(), version: "0.2.0".to_owned(), release: None };
             VersionView {
                 client: "0.2.0".to_owned(),
                 server: Some(server.clone()),

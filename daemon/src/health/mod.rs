@@ -1,8 +1,14 @@
 //! The status of this node, and the rules that judge the health of the cluster.
 
 pub(crate) mod blocked_ports;
-pub(crate) mod checks;
+mod checks;
+pub(crate) mod conditions;
+mod etcd;
+mod finding;
+pub(crate) mod inputs;
 pub mod node_status;
 pub(crate) mod port_probes;
+mod rollouts;
+pub(crate) mod running_releases;
 pub mod status;
 pub(crate) mod warnings;

@@ -105,7 +105,9 @@ impl NodeStatusProvider {
             .filter(is_outdated)
             .map(|(unit, _)| unit.to_string())
             .collect();
+        let commit = group.as_ref().and_then(crate::raft::RaftGroup::disk_latency);
         wire::NodeStatusReply {
+            disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
             applied_index: group.map_or(0, |group| group.state().index().0),
             resources: None,
             boot: None,

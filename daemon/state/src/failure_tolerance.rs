@@ -34,6 +34,13 @@ pub fn failure_tolerance(
     }
 }
 
+impl ClusterState {
+    /// Returns the voters that count for etcd's quorum, each with true unless it is lost or removed.
+    pub fn etcd_voters(&self) -> impl Iterator<Item = (NodeId, bool)> {
+        self.etcd().voters().all()
+    }
+}
+
 /// Returns the warning for a cluster that no failure may hit, or that has a useless voter. `tolerance`:
 /// `None` without a majority.
 fn warning(control_planes: usize, tolerance: Option<usize>, silent: &[String]) -> String {

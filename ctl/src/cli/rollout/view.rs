@@ -2,9 +2,10 @@
 
 use muster_messages::operator::disruption::{Kind, rotate};
 use muster_messages::operator::rollout::{Node, Phase, Progress, Stage};
-use muster_messages::operator::{ListRolloutsReply, Rollout};
+use muster_messages::operator::{Check, ListRolloutsReply, Rollout};
 use serde::Serialize;
 
+use crate::cli::conditions::ConditionView;
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Render, non_empty, or_dash, table};
 
@@ -24,6 +25,8 @@ pub(super) struct RolloutView {
     rollout: Option<RolloutData>,
     /// Reasons why the rollout waits.
     waiting_for: Vec<String>,
+    /// Empty from an older node, and for a rollout that is over.
+    conditions: Vec<ConditionView>,
     #[serde(skip)]
     now: i64,
 }
@@ -238,7 +241,11 @@ pub(super) fn last_change(rollout: &Rollout) -> i64 {
 impl RolloutView {
     /// `now`: the cluster's time, in milliseconds since 1970.
     pub(super) fn new(rollout: Option<Rollout>, waiting_for: Vec<String>, now: i64) -> Self {
-        Self { rollout: rollout.map(RolloutData::from), waiting_for, now }
+        Self { rollout: rollout.map(RolloutData::from), waiting_for, conditions: Vec::new(), now }
+    }
+
+    pub(super) fn with_conditions(self, conditions: Vec<Check>) -> Self {
+        Self { conditions: conditions.into_iter().map(ConditionView::from).collect(), ..self }
     }
 
     /// Returns the last change of each node as a line, oldest first.
@@ -277,11 +284,23 @@ impl Render for RolloutView {
             }
         };
         text.push_str(rollout.stage_note());
-        if !self.waiting_for.is_empty() {
+        // The first line and the table show these two.
+        let conditions = self
+            .conditions
+            .iter()
+            .filter(|one| !["rollout-paused", "rollout-progress"].contains(&one.id()));
+        let lines: Vec<_> =
+            conditions.filter_map(|one| one.line("musterctl rollout status")).collect();
+        let mut reasons = self.waiting_for.clone();
+        reasons.retain(|reason| !lines.iter().any(|line| line.contains(reason)));
+        if !reasons.is_empty() {
             text.push_str("\nIt waits: ");
-            text.push_str(&self.waiting_for.join("; "));
+            text.push_str(&reasons.join("; "));
         }
-        text.extend(rollout.advice(&self.waiting_for));
+        text.extend(lines.iter().flat_map(|line| ["\n", line]));
+        // For a running rollout, the conditions have the next command. An older node sends none.
+        let is_explained = phase == "running" && !self.conditions.is_empty();
+        text.extend(rollout.advice(if is_explained { &[] } else { &self.waiting_for }));
         text
     }
 }

@@ -1,22 +1,25 @@
-//! The operator call `Health`: gathers the inputs of [`crate::health::checks`].
+//! Gathers the inputs of [`crate::health::conditions`], one function for each [`InputCost`].
 
 use std::time::Duration;
 
+use futures::future::join_all;
+use muster_gossip::LivenessState;
 use muster_messages::operator as wire;
+use muster_state::rollout::{Rollout, RolloutObservation};
 use muster_state::{ClusterState, QuorumEvidence, failure_tolerance};
-use muster_types::kubernetes::UNITS;
+use muster_types::NodeId;
+use muster_types::wire::NOT_ASKED;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
-use crate::health::checks::{
-    SAME_DATA, check, connectivity, consistency, copied_identities, differing_lists, diverged,
-    etcd_unreachable, mark_comparisons_unknown, outside_etcd, unit_check, unreachable, waiting,
-};
-use crate::health::warnings::HealthInputs;
+use crate::etcd::clients;
+use crate::health::conditions;
+use crate::health::inputs::{HealthInputs, HealthProbes, InputCost};
 use crate::process::clock::cluster_now;
+use crate::rollout::observer::relevant;
 
 /// Time limit for the group to confirm that it has a majority.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -32,94 +35,137 @@ impl OperatorContext {
     ) -> Result<wire::HealthReply, Status> {
         let current = self.group.catch_up_within(READ_TIMEOUT).await;
         let state = current.as_ref().map_or_else(|_| self.group.state(), std::sync::Arc::clone);
-        let leaderless: Vec<_> = current.err().map(|error| error.to_string()).into_iter().collect();
-        // Without a leader this node's state may be old.
-        let confirmed = |findings: Vec<String>| match leaderless.first() {
-            None => Ok(findings),
-            Some(_) => Err("no leader confirms this node's state".to_owned()),
-        };
-        let (nodes, ports, workers, etcd, listed, views, alarms, evidence) = tokio::join!(
-            self.status_of_all(caller, NODE_TIMEOUT),
-            self.port_probes(&caller.key),
-            self.worker_probes(&caller.key),
-            with_etcd_timeout(self.status_of_etcd()),
-            with_etcd_timeout(self.etcd_members(caller, wire::EtcdMembersRequest {})),
-            Box::pin(self.etcd_member_lists(&state, ETCD_TIMEOUT)),
-            self.etcd_alarms_of_all(),
+        let (mut inputs, probes, evidence) = tokio::join!(
+            Box::pin(self.status_inputs(caller, &state, NODE_TIMEOUT)),
+            Box::pin(self.probes(caller, &state)),
             self.group.quorum_evidence_within(READ_TIMEOUT)
         );
-        let [open_ports, open_to_workers, large_packets] = connectivity(&ports, &workers);
-        let mut checks = vec![
-            check("raft has a leader and a majority", "status", Ok(leaderless.clone())),
-            check(
-                "every control-plane node votes in raft",
-                "members",
-                confirmed(self.without_vote(&state)),
-            ),
-            check("every member is reachable", "status", Ok(unreachable(&nodes))),
-            open_ports,
-            open_to_workers,
-            large_packets,
-            check("every member is one machine", "members", Ok(copied_identities(&state, &nodes))),
-            check("every member is ready", "describe NODE", Ok(waiting(&nodes))),
-            check(
-                "every control-plane node votes in etcd",
-                "etcd members",
-                confirmed(outside_etcd(&state)),
-            ),
-            check(
-                "etcd answers on every member",
-                "logs etcd -n NODE",
-                etcd.clone().map(etcd_unreachable),
-            ),
-            check("etcd has no alarm", "etcd alarms", alarms),
-            check("etcd's members list the same members", "etcd status", differing_lists(&views)),
-        ];
-        let members = etcd.as_ref().map_or(&[][..], |reply| &reply.members);
-        let data = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
-        checks.extend(data.map(|found| check(SAME_DATA, "etcd snapshot FILE -n NODE", Ok(found))));
-        checks.extend(UNITS.iter().filter_map(|row| unit_check(row, &state, &nodes)));
-        checks.extend(consistency(&state, &nodes, confirmed(diverged(&state))));
-        let cordoned = self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone());
+        inputs.leaderless = current.err().map(|error| error.to_string());
+        let members = inputs.etcd.as_deref().unwrap_or_default();
+        let differences = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
+        inputs.probes = HealthProbes { differences, ..probes };
         let answers = |name: String| {
             members.iter().any(|member| member.node == name && member.unreachable.is_empty())
         };
         let etcd_silent =
             state.control_plane_ids().into_iter().filter(|id| !answers(self.name(id))).collect();
         let evidence = evidence.map(|evidence| QuorumEvidence { etcd_silent, ..evidence });
-        let (etcd, listed) =
-            (etcd.ok().map(|reply| reply.members), listed.ok().map(|reply| reply.members));
-        checks.extend(
-            HealthInputs { nodes, etcd, listed, cordoned }.warnings(&state, cluster_now(&state)),
-        );
-        if !leaderless.is_empty() {
-            mark_comparisons_unknown(&mut checks);
-        }
         // Without a leader there is no evidence, and a check has failed.
         let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
+        let checks = conditions::evaluate(&inputs, InputCost::Probes);
         Ok(wire::HealthReply { checks, failure_tolerance: tolerance })
     }
 
-    fn without_vote(&self, state: &ClusterState) -> Vec<String> {
-        let seen = self.seen(None);
-        let missing = state.control_plane_ids().into_iter().filter(|id| !seen.voters.contains(id));
-        missing.map(|id| format!("{} is not a voter yet", self.name(&id))).collect()
+    /// Returns the conditions of a rollout or of a plan, and completes the `reasons` for which it waits.
+    pub(super) async fn rollout_conditions(
+        &self,
+        state: &ClusterState,
+        rollout: &Rollout,
+        observed: Option<&RolloutObservation>,
+        reasons: &mut Vec<String>,
+    ) -> Vec<wire::Check> {
+        let mut inputs = HealthInputs { rollout: Some(rollout), ..self.local_inputs(state) };
+        if let Some(observed) = observed {
+            inputs.silent.extend(state.control_plane_ids());
+            inputs.silent.extend(relevant(state, rollout, &self.liveness()));
+            inputs.silent.retain(|node| !observed.nodes.contains_key(node));
+            // An etcd that has listed its alarms has a quorum.
+            if !observed.alarms.is_empty() {
+                inputs.etcd = Some(self.etcd_statuses(state, READ_TIMEOUT).await);
+            }
+        }
+        conditions::explain_rollout(&inputs, reasons)
     }
 
-    async fn etcd_alarms_of_all(&self) -> Result<Vec<String>, String> {
-        let reply = with_etcd_timeout(self.alarms()).await?;
-        let finding = |alarm: wire::EtcdAlarm| match alarm.node.as_str() {
-            "" => format!("unknown member {}: {}", alarm.member_id, alarm.alarm),
-            node => format!("{node}: {}", alarm.alarm),
-        };
-        Ok(reply.alarms.into_iter().map(finding).collect())
+    /// Returns the inputs of [`InputCost::Local`].
+    pub(crate) fn local_inputs<'a>(&self, state: &'a ClusterState) -> HealthInputs<'a> {
+        let liveness = self.liveness();
+        let down = liveness.iter().filter(|(_, seen)| seen.state == LivenessState::Down);
+        let leaderless = self.group.leader().is_none().then(|| {
+            let seconds = self.group.leaderless_for().as_secs();
+            format!("{} has had no leader for {seconds} s", self.name(&self.group.me()))
+        });
+        let metrics = self.group.metrics();
+        let raft_voters = metrics.borrow().membership_config.membership().voter_ids().collect();
+        HealthInputs {
+            rollout_time: self.group.deadline_time(),
+            leaderless,
+            raft_voters,
+            silent: down.map(|(id, _)| *id).filter(|id| state.member(id).is_some()).collect(),
+            cordoned: self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone()),
+            ..HealthInputs::new(state, cluster_now(state))
+        }
+    }
+
+    /// Returns the inputs of [`InputCost::Status`]. Each node has `limit` for its answer.
+    pub(super) async fn status_inputs<'a>(
+        &self,
+        caller: &CallContext,
+        state: &'a ClusterState,
+        limit: Duration,
+    ) -> HealthInputs<'a> {
+        let (nodes, etcd) =
+            tokio::join!(self.status_of_all(caller, limit), self.etcd_statuses(state, limit));
+        let mut inputs = self.local_inputs(state);
+        for member in state.members() {
+            let at = nodes.binary_search_by_key(&member.name.as_str(), |node| node.name.as_str());
+            match at.map(|at| nodes[at].unreachable.as_str()) {
+                Ok("") => inputs.silent.remove(&member.id),
+                Ok(NOT_ASKED) | Err(_) => continue,
+                Ok(_) => inputs.silent.insert(member.id),
+            };
+        }
+        HealthInputs { nodes, etcd: Some(etcd), ..inputs }
+    }
+
+    /// Returns the inputs of [`InputCost::Probes`], without the comparison of etcd's data.
+    async fn probes(&self, caller: &CallContext, state: &ClusterState) -> HealthProbes {
+        let (ports, workers, listed, member_lists, alarms) = tokio::join!(
+            self.port_probes(&caller.key),
+            self.worker_probes(&caller.key),
+            within(ETCD_TIMEOUT, self.etcd_members(caller, wire::EtcdMembersRequest {})),
+            Box::pin(self.etcd_member_lists(state, ETCD_TIMEOUT)),
+            within(ETCD_TIMEOUT, self.alarms()),
+        );
+        let listed = listed.ok().map(|reply| reply.members);
+        let alarms = Some(alarms.map(|reply| reply.alarms));
+        HealthProbes { ports, workers, listed, member_lists, alarms, differences: None }
+    }
+
+    /// Asks each member of etcd. One that hangs does not hide the answers of the others.
+    async fn etcd_statuses(
+        &self,
+        state: &ClusterState,
+        limit: Duration,
+    ) -> Vec<wire::EtcdMemberStatus> {
+        let mut asked = Vec::new();
+        for (node, _) in clients::members(state) {
+            asked.push(self.etcd_status_within(state, node, limit));
+        }
+        join_all(asked).await
+    }
+
+    async fn etcd_status_within(
+        &self,
+        state: &ClusterState,
+        id: NodeId,
+        limit: Duration,
+    ) -> wire::EtcdMemberStatus {
+        let node = state.name_or_id(&id);
+        match within(limit, self.one_status(state, &id)).await {
+            Ok(status) => wire::EtcdMemberStatus { node, ..status },
+            Err(unreachable) => wire::EtcdMemberStatus { node, unreachable, ..Default::default() },
+        }
     }
 }
 
 /// Returns the reply of etcd, or the reason why there is none.
-async fn with_etcd_timeout<T>(asked: impl Future<Output = Result<T, Status>>) -> Result<T, String> {
-    match timeout(ETCD_TIMEOUT, asked).await {
+async fn within<T>(
+    limit: Duration,
+    asked: impl Future<Output = Result<T, Status>>,
+) -> Result<T, String> {
+    match timeout(limit, asked).await {
         Ok(reply) => reply.map_err(|status| status.message().to_owned()),
-        Err(_) => Err(format!("no answer within {ETCD_TIMEOUT:?}")),
+        Err(_) => Err(format!("no answer within {limit:?}")),
     }
 }

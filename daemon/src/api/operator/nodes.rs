@@ -11,6 +11,8 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
 use crate::health::blocked_ports::probing_workers;
+use crate::health::conditions;
+use crate::health::inputs::InputCost;
 use crate::process::clock;
 use muster_state::Command;
 use muster_state::command::RaiseFeatureLevel;
@@ -20,17 +22,18 @@ use muster_state::view::feature_levels;
 use crate::process::version::VERSION;
 
 impl OperatorContext {
-    #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]
     pub(super) async fn version(
         &self,
         _: &CallContext,
         _: wire::VersionRequest,
     ) -> Result<wire::VersionReply, Status> {
+        let release = self.own_release().await.unwrap_or_default();
         let node = self.name(&self.group.me());
         let feature_levels = Some(feature_levels(&self.group.state()));
         Ok(wire::VersionReply {
             version: VERSION.to_owned(),
             node,
+            release,
             feature_levels,
             machine_authorities: self.group.state().machine_authorities(),
         })
@@ -72,7 +75,9 @@ impl OperatorContext {
     ) -> Result<wire::StatusReply, Status> {
         let state = self.group.state();
         let refused = muster_state::view::recent_refusals(&state, clock::cluster_now(&state));
-        let mut nodes = self.status_of_all(caller, caller.node_timeout()).await;
+        let inputs = Box::pin(self.status_inputs(caller, &state, caller.node_timeout())).await;
+        let conditions = conditions::evaluate(&inputs, InputCost::Status);
+        let mut nodes = inputs.nodes;
         let mut members = Vec::new();
         for status in &mut nodes {
             let id = state.find(&status.name).ok().map(|member| member.id);
@@ -80,7 +85,8 @@ impl OperatorContext {
         }
         self.add_last_lines(&caller.key, members).await;
         let paused = state.rollout().filter(|one| matches!(one.phase, RolloutPhase::Paused(_)));
-        Ok(wire::StatusReply { nodes, refused, paused_rollout: paused.map_or(0, |one| one.id.0) })
+        let paused_rollout = paused.map_or(0, |one| one.id.0);
+        Ok(wire::StatusReply { nodes, refused, paused_rollout, conditions })
     }
 
     /// Returns the statuses of all members, ordered by name. One without an answer within `limit` is unreachable.

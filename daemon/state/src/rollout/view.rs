@@ -5,9 +5,9 @@ use muster_messages::operator::disruption::rotate;
 use muster_messages::operator::rollout::{Node, Phase, Progress, Stage};
 use muster_pki::authority::AuthorityKind;
 use muster_release::Digest;
-use muster_types::NodeId;
 use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
+use muster_types::{NodeId, UnixMillis};
 
 use super::{
     Disruption, DrainPolicy, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutOptions,
@@ -70,7 +70,18 @@ fn name(state: &ClusterState, node: &NodeId) -> String {
     state.tombstone(node).map_or_else(|| state.name_or_id(node), |gone| gone.name.to_string())
 }
 
-fn describe(state: &ClusterState, rollout: &Rollout, pause: &PauseReason) -> String {
+/// Describes the next maintenance window, if none is open.
+pub fn closed_window(rollout: &Rollout, now: UnixMillis) -> Option<String> {
+    super::window::closed(&rollout.options.windows, now)
+}
+
+/// Names the nodes that an upgrade waits for, because they lack its release.
+pub fn missing_release(state: &ClusterState, rollout: &Rollout) -> Option<String> {
+    state.missing_release(rollout)
+}
+
+/// Describes the reason for a pause.
+pub fn describe(state: &ClusterState, rollout: &Rollout, pause: &PauseReason) -> String {
     // A release that hangs pauses the rollout at the deadline, and fails later.
     let latest = rollout.nodes.iter().max_by_key(|node| (node.since, node.is_disrupted()));
     let failed = latest.filter(|node| matches!(node.progress, NodeProgress::Failed { .. }));

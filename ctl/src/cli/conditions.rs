@@ -1,0 +1,93 @@
+//! The cluster's conditions, as `health`, `status` and `rollout status` show them. Decides nothing.
+
+use muster_messages::operator::Check;
+use muster_types::text::sanitize_within;
+use serde::Serialize;
+
+use crate::output::non_empty;
+
+/// Length of the findings in a line below a table. `health` and JSON have all of them.
+const MAX_DETAIL: usize = 600;
+
+/// One condition with the result of its check.
+#[derive(Debug, Serialize)]
+pub(super) struct ConditionView {
+    /// `None` from an older node.
+    id: Option<String>,
+    pub(super) name: String,
+    result: ConditionResult,
+    pub(super) passed: bool,
+    /// The condition could not be checked.
+    unknown: bool,
+    /// It has findings that fail it only with `--strict`.
+    warning: bool,
+    pub(super) detail: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    nodes: Vec<String>,
+    /// The command to try.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum ConditionResult {
+    Ok,
+    Notice,
+    Warning,
+    Unknown,
+    Failed,
+}
+
+impl ConditionResult {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Notice => "NOTICE",
+            Self::Warning => "WARNING",
+            Self::Unknown => "UNKNOWN",
+            Self::Failed => "FAILED",
+        }
+    }
+}
+
+impl From<Check> for ConditionView {
+    fn from(check: Check) -> Self {
+        let Check { name, passed, detail, unknown, warning, next, id, notice, nodes } = check;
+        let result = match (passed, unknown) {
+            (true, _) if warning => ConditionResult::Warning,
+            (true, _) if notice => ConditionResult::Notice,
+            (true, _) => ConditionResult::Ok,
+            (false, true) => ConditionResult::Unknown,
+            (false, false) => ConditionResult::Failed,
+        };
+        let (id, next) = (non_empty(id), non_empty(next));
+        Self { id, name, result, passed, unknown, warning, detail, nodes, next }
+    }
+}
+
+impl ConditionView {
+    pub(super) fn id(&self) -> &str {
+        self.id.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the cells for the table of `health`.
+    pub(super) fn row(&self) -> [String; 3] {
+        let detail = format!("{}{}", self.detail, hint(self.next.as_ref()));
+        [self.name.clone(), self.result.word().to_owned(), detail]
+    }
+
+    /// Returns a line for a condition with findings. It does not propose the `running` command again.
+    pub(super) fn line(&self, running: &str) -> Option<String> {
+        if matches!(self.result, ConditionResult::Ok | ConditionResult::Unknown) {
+            return None;
+        }
+        let next = hint(self.next.as_ref().filter(|next| !next.starts_with(running)));
+        let detail = sanitize_within(&self.detail, MAX_DETAIL);
+        Some(format!("{} {}: {detail}{next}", self.result.word(), self.id()))
+    }
+}
+
+fn hint(next: Option<&String>) -> String {
+    next.map(|next| format!("; try `{next}`")).unwrap_or_default()
+}

@@ -1,0 +1,324 @@
+use std::time::Duration;
+
+use muster_state::ClusterState;
+use muster_state::fixtures::{TestReplica, enable_kubernetes, id, install};
+use muster_state::rollout::{
+    Disruption, NodeProgress, PauseReason, Rollout, RolloutNode, RolloutOptions, RolloutPhase,
+};
+use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
+use muster_types::{DurationMillis, LogIndex};
+
+use super::*;
+use crate::health::inputs::HealthProbes;
+use crate::process::version::VERSION;
+
+fn inputs(state: &ClusterState) -> HealthInputs<'_> {
+    HealthInputs { raft_voters: state.control_plane_ids(), ..HealthInputs::new(state, state.now()) }
+}
+
+fn all(inputs: &HealthInputs) -> Vec<wire::Check> {
+    evaluate(inputs, InputCost::Probes)
+}
+
+fn one(inputs: &HealthInputs, id: &str) -> wire::Check {
+    all(inputs).into_iter().find(|check| check.id == id).unwrap()
+}
+
+fn restart(state: &ClusterState, nodes: &[u8]) -> Rollout {
+    let (since, minute) = (state.now(), DurationMillis::from_millis(60_000));
+    let node = |number: &u8| RolloutNode {
+        node: id(*number),
+        progress: NodeProgress::Waiting,
+        since,
+        domain: 0,
+        needs_drain: false,
+    };
+    Rollout {
+        id: LogIndex(9),
+        nonce: 1,
+        disruption: Disruption::RestartNode,
+        options: RolloutOptions::new(minute, minute),
+        created_at: since,
+        created_by: String::new(),
+        phase: RolloutPhase::Running,
+        nodes: nodes.iter().map(node).collect(),
+        has_reencrypted: false,
+        stage: None,
+    }
+}
+
+/// Returns the id and the next command of each condition that holds a rollout up.
+fn blockers(state: &ClusterState, rollout: &Rollout, silent: &[u8]) -> Vec<String> {
+    let silent = silent.iter().map(|number| id(*number)).collect();
+    let inputs = HealthInputs { rollout: Some(rollout), silent, ..inputs(state) };
+    let mut checks = explain_rollout(&inputs, &mut Vec::new());
+    checks.retain(|check| !check.detail.is_empty() && check.id != "rollout-progress");
+    checks.iter().map(|check| format!("{}: {}", check.id, check.next)).collect()
+}
+
+#[test]
+fn released_ids_and_names_stay_and_no_id_is_used_twice() {
+    let rows: Vec<_> = CONDITIONS.iter().map(|row| (row.id, row.name)).collect();
+    for line in include_str!("released.txt").lines() {
+        assert!(rows.contains(&line.split_once(' ').unwrap()), "{line}");
+    }
+    let ids: std::collections::BTreeSet<_> = rows.iter().map(|(id, _)| id).collect();
+    assert_eq!(ids.len(), rows.len());
+}
+
+#[test]
+fn local_inputs_show_a_dead_node_and_claim_nothing_that_needs_a_call() {
+    let state = TestReplica::with_etcd(3).state;
+    let checks =
+        evaluate(&HealthInputs { silent: [id(2)].into(), ..inputs(&state) }, InputCost::Local);
+    let mut failed = checks.iter().filter(|check| !check.passed).map(|check| &check.detail);
+    assert!(failed.any(|detail| detail == "node-2 is down"), "{checks:?}");
+    assert!(checks.iter().all(|check| check.id != "etcd-quorum" && check.id != "disk-space"));
+}
+
+#[test]
+fn the_quorum_of_etcd_needs_a_majority_with_a_leader() {
+    let state = TestReplica::with_etcd(3).state;
+    // For each voter: serving, without a leader, stopped, down, or behind a blocked client port.
+    let first = |voters: &str| {
+        let (mut inputs, mut etcd) = (inputs(&state), Vec::new());
+        for (number, voter) in (1..).zip(voters.split(' ')) {
+            let name = format!("node-{number}");
+            let mut member = wire::EtcdMemberStatus { node: name.clone(), ..Default::default() };
+            let mut unit = wire::Unit { name: "etcd".to_owned(), ..Default::default() };
+            match voter {
+                "leaderless" => member.errors.push("etcdserver: no leader".to_owned()),
+                "stopped" => unit.set_phase(wire::unit::Phase::Stopped),
+                "down" => inputs.silent.extend([id(number)]),
+                _ => unit.set_phase(wire::unit::Phase::Running),
+            }
+            if !["ok", "leaderless"].contains(&voter) {
+                member.unreachable.push_str("refused");
+            }
+            etcd.push(member);
+            inputs.nodes.push(wire::NodeStatusReply {
+                name,
+                units: vec![unit],
+                ..Default::default()
+            });
+        }
+        all(&HealthInputs { etcd: Some(etcd), ..inputs }).remove(0)
+    };
+    for (voters, next) in [
+        ("ok ok down", ""),
+        ("ok blocked blocked", ""),
+        ("ok down stopped", "musterctl service start etcd -n node-3"),
+        ("leaderless down down", "musterctl describe node-2"),
+        ("leaderless leaderless leaderless", "musterctl logs etcd -n node-1"),
+    ] {
+        let check = first(voters);
+        assert_eq!(
+            (&*check.id, check.passed, &*check.next),
+            ("etcd-quorum", next.is_empty(), next)
+        );
+    }
+}
+
+#[test]
+fn a_skip_is_proposed_only_where_it_helps() {
+    let state = TestReplica::with_etcd(3).state;
+    let of = |nodes| blockers(&state, &restart(&state, nodes), &[2]);
+    assert_eq!(of(&[2]), ["rollout-nodes: musterctl rollout skip node-2"]);
+    assert_eq!(of(&[1, 2]), ["rollout-nodes: musterctl describe node-2"]);
+    assert_eq!(of(&[1]), ["rollout-nodes: musterctl describe node-2"]);
+}
+
+#[test]
+fn a_disrupted_node_is_reported_only_after_its_deadline() {
+    let state = TestReplica::with_etcd(3).state;
+    let mut rollout = restart(&state, &[1, 2]);
+    rollout.nodes[0].progress = NodeProgress::Disrupted { instance: 1 };
+    assert!(blockers(&state, &rollout, &[1]).is_empty());
+    rollout.nodes[0].since =
+        muster_types::UnixMillis::from_millis(state.now().as_millis() - 61_000);
+    assert_eq!(blockers(&state, &rollout, &[1]), ["rollout-nodes: musterctl describe node-1"]);
+}
+
+#[test]
+fn a_rollout_names_its_outage_its_settle_time_and_its_pause() {
+    let state = TestReplica::with_etcd(2).state;
+    let mut rollout = restart(&state, &[1, 2]);
+    assert_eq!(blockers(&state, &rollout, &[]), ["rollout-outage: musterctl rollout abort"]);
+    rollout.options.allow_outage = true;
+    assert_eq!(
+        blockers(&state, &rollout, &[]),
+        ["rollout-settle: musterctl rollout status --watch"]
+    );
+    rollout.phase = RolloutPhase::Paused(PauseReason::Canaries);
+    assert_eq!(blockers(&state, &rollout, &[]), ["rollout-paused: musterctl rollout resume"]);
+}
+
+#[test]
+fn a_missing_snapshot_is_a_notice_until_it_is_due() {
+    let state = TestReplica::with_etcd(3).state;
+    let after = |hours| {
+        let now = state.now().saturating_add(Duration::from_hours(hours));
+        let check = one(&HealthInputs { now, ..inputs(&state) }, "etcd-snapshot");
+        (check.notice, check.warning)
+    };
+    assert_eq!([after(0), after(27)], [(true, false), (false, true)]);
+}
+
+#[test]
+fn a_condition_that_was_not_checked_is_unknown() {
+    let state = TestReplica::with_etcd(3).state;
+    let mut inputs = HealthInputs { leaderless: Some("no leader".to_owned()), ..inputs(&state) };
+    inputs.probes.alarms = Some(Err("no answer".to_owned()));
+    for id in ["etcd-alarms", "raft-voters", "raft-lag", "path-mtu"] {
+        let check = one(&inputs, id);
+        assert!(check.unknown && !check.passed && check.detail.starts_with("unknown: "), "{id}");
+    }
+}
+
+/// The bug: only the first problem of a node was named.
+#[test]
+fn each_unit_of_kubernetes_has_its_own_check() {
+    let state = TestReplica::with_etcd(1).state;
+    let node = |name: &str, units: &[(&str, &str)]| wire::NodeStatusReply {
+        name: name.to_owned(),
+        units: units
+            .iter()
+            .map(|&(unit, why)| wire::Unit {
+                name: unit.to_owned(),
+                phase: wire::unit::Phase::Running.into(),
+                waiting_for: why.to_owned(),
+                ..Default::default()
+            })
+            .collect(),
+        ..Default::default()
+    };
+    let shown = |nodes: &[wire::NodeStatusReply]| -> Vec<String> {
+        let checks = all(&HealthInputs { nodes: nodes.to_vec(), ..inputs(&state) });
+        let checks = checks.iter().filter(|check| check.id.starts_with("kube"));
+        checks.map(|check| format!("{}: {}", check.name, check.detail)).collect()
+    };
+    let broken = node("node-1", &[(API_SERVER, "etcd"), (KUBELET, "a lease"), (PROXY, "")]);
+    assert_eq!(
+        shown(&[broken]),
+        [
+            "kube-apiserver is ready: node-1 waits for etcd",
+            "kubelet is ready: node-1 waits for a lease",
+            "kube-proxy is ready: "
+        ]
+    );
+    let mut older = node("node-1", &[(KUBELET, "")]);
+    older.units[0].set_phase(wire::unit::Phase::BackingOff);
+    assert_eq!(shown(&[older]), ["kubelet is ready: kubelet of node-1 is backing-off"]);
+    let sound = node("node-1", &[(API_SERVER, ""), (KUBELET, "")]);
+    assert_eq!(
+        shown(&[sound, node("worker", &[])]),
+        [
+            "kube-apiserver is ready: ",
+            "kubelet is ready: unknown: worker reports no unit of Kubernetes"
+        ]
+    );
+}
+
+/// The bug: a worker could show any text as an error of etcd, and the warning named no node.
+#[test]
+fn a_rejection_by_etcd_counts_from_the_control_plane_only_and_names_the_node() {
+    let state = TestReplica::with_etcd(3).state;
+    let node = |name: &str| wire::NodeStatusReply {
+        name: name.to_owned(),
+        etcd_rejection: "denied".to_owned(),
+        ..Default::default()
+    };
+    let nodes = vec![node("node-1"), node("worker")];
+    let checks = all(&HealthInputs { nodes, ..inputs(&state) });
+    let check = checks.iter().find(|check| check.name == "etcd accepts changes of its members");
+    assert_eq!(check.unwrap().detail, "node-1: denied");
+}
+
+#[test]
+fn each_condition_is_found_and_a_sound_cluster_has_none() {
+    let mut replica = TestReplica::with_etcd(3);
+    replica.run(install(0, 1));
+    replica.done(enable_kubernetes("10.244.0.0/16", 1));
+    let node = |index, size| wire::NodeStatusReply {
+        name: "node-1".to_owned(),
+        version: VERSION.to_owned(),
+        applied_index: index,
+        resources: Some(wire::NodeResources { memory: size, disk: 10 << 30, disk_free: size }),
+        ..Default::default()
+    };
+    let member = |raft_applied_index, db_size, version: &str| wire::EtcdMemberStatus {
+        raft_applied_index,
+        db_size,
+        version: version.to_owned(),
+        ..Default::default()
+    };
+    let listed = |name: &str| HealthProbes {
+        listed: Some(vec![wire::EtcdMember { name: name.to_owned(), ..Default::default() }]),
+        ..Default::default()
+    };
+    let sound = HealthInputs {
+        nodes: vec![node(0, 4 << 30), node(5_000, 4 << 30)],
+        etcd: Some(vec![member(1, 6 << 30, "3.4.23"), member(900, 1, "")]),
+        probes: listed("node-1"),
+        ..inputs(&replica.state)
+    };
+    let checks = all(&sound);
+    assert!(checks.iter().all(|check| !check.warning), "{checks:?}");
+    let old = wire::NodeStatusReply {
+        version: "0.0.1".to_owned(),
+        disk_commit_us: Some(100_000),
+        etcd_rejection: "MemberAdd: permission denied".to_owned(),
+        machine_warnings: vec!["swap is on".to_owned()],
+        config: Some(wire::NodeConfigStatus::default()),
+        snapshots: Some(wire::SavedSnapshots { problem: "full".to_owned(), ..Default::default() }),
+        ..node(1, 1 << 30)
+    };
+    let unsound = HealthInputs {
+        nodes: vec![old, node(5_000, 4 << 30)],
+        etcd: Some(vec![member(1, 7 << 30, "3.4.23"), member(5_000, 1, "3.5.16")]),
+        probes: listed("other"),
+        now: replica.state.now().saturating_add(Duration::from_hours(3_600 * 24)),
+        cordoned: ["node-1".parse().unwrap()].into(),
+        ..inputs(&replica.state)
+    };
+    for row in CONDITIONS.iter().filter(|row| row.severity == Severity::Warning) {
+        assert_eq!(one(&unsound, row.id).warning, !row.id.starts_with("rollout-"), "{}", row.id);
+    }
+}
+
+/// The bug: a worker could show every control-plane node as far behind.
+#[test]
+fn only_the_control_plane_has_a_log_to_compare() {
+    let state = TestReplica::with_etcd(3).state;
+    let node = |(name, applied_index): (&str, u64)| wire::NodeStatusReply {
+        name: name.to_owned(),
+        applied_index,
+        ..Default::default()
+    };
+    let nodes = [("node-1", 5), ("node-2", 100_005), ("worker", u64::MAX)].map(node).to_vec();
+    let checks = all(&HealthInputs { nodes, ..inputs(&state) });
+    let check = checks.iter().find(|check| check.id == "raft-lag");
+    assert_eq!(check.unwrap().detail, "node-1 is 100000 entries behind");
+}
+
+/// The bug: `kubectl logs` failed there, and nothing said why.
+#[test]
+fn a_worker_in_the_certificate_of_the_api_servers_is_reported() {
+    use muster_state::command::ApplyConfig;
+    use muster_state::{Command, MemberReport, fixtures as with};
+
+    let mut replica = TestReplica::founded(1);
+    let feature_level = Some(muster_types::FeatureLevel(2));
+    replica.done(Command::Report(MemberReport { feature_level, ..with::report(1) }));
+    replica.done(install(0, 1));
+    replica.done(enable_kubernetes("10.244.0.0/16", 1));
+    replica.run(Command::Admit(with::admit(7, muster_types::Role::Worker)));
+    let [own, worker] = [1, 7].map(|number| with::address(number).ip());
+    let text = format!("cluster: {{apiServer: {{certSANs: [{own}, {worker}]}}}}");
+    let (files, by) = ([("cluster.yaml".to_owned(), text)].into(), with::by(with::ADMIN));
+    let apply = ApplyConfig { files, base: None, trial: None, message: String::new(), by };
+    replica.done(Command::ApplyConfig(Box::new(apply)));
+    let checks = all(&inputs(&replica.state));
+    let check = checks.iter().find(|check| check.name.contains("suit Kubernetes")).unwrap();
+    assert!(check.detail.starts_with("node-7: ") && !check.detail.contains("node-1"), "{check:?}");
+}

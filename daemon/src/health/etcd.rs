@@ -1,0 +1,149 @@
+//! The rules that read the answers of etcd's members. Pure.
+
+use muster_init::units::etcd::EtcdTuning;
+use muster_messages::operator as wire;
+use muster_messages::operator::unit::Phase;
+use muster_state::etcd::EtcdMemberPhase;
+
+use super::finding::{Finding, RuleOutcome, found};
+use super::inputs::HealthInputs;
+use super::warnings::{is_control_plane, lagging};
+use crate::etcd::alarms::is_alarm;
+
+/// The error in the status of a member that knows no leader.
+const NO_LEADER: &str = "etcdserver: no leader";
+
+/// The state of a voter, in the order in which an operator should repair them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Voter {
+    Stopped,
+    NodeDown,
+    Silent,
+    /// It has lost its data, or its node was removed.
+    Lost,
+    Leaderless,
+    Serving,
+}
+
+impl Voter {
+    fn of(inputs: &HealthInputs, name: &str, is_node_down: bool) -> Self {
+        let mut answers = inputs.etcd.iter().flatten().filter(|one| one.unreachable.is_empty());
+        if let Some(member) = answers.find(|member| member.node == name) {
+            let is_leaderless = member.errors.iter().any(|error| error.contains(NO_LEADER));
+            return if is_leaderless { Self::Leaderless } else { Self::Serving };
+        }
+        match inputs.node(name).and_then(|node| node.units.iter().find(|unit| unit.name == "etcd"))
+        {
+            // Only the path from this node to its client port is blocked.
+            Some(unit) if unit.phase() == Phase::Running && unit.waiting_for.is_empty() => {
+                Self::Serving
+            }
+            Some(unit) if unit.phase() == Phase::Stopped => Self::Stopped,
+            _ if is_node_down => Self::NodeDown,
+            _ => Self::Silent,
+        }
+    }
+
+    fn finding(self, name: &str) -> Option<Finding> {
+        let (text, next) = match self {
+            Self::Stopped => (format!("etcd is stopped on {name}"), "service start etcd -n NODE"),
+            Self::NodeDown => (format!("{name} is down or cut off"), "describe NODE"),
+            Self::Silent => (format!("etcd does not answer on {name}"), "logs etcd -n NODE"),
+            Self::Lost => (format!("the member of {name} is lost"), "etcd members"),
+            Self::Leaderless => (format!("{name} has no leader"), "logs etcd -n NODE"),
+            Self::Serving => return None,
+        };
+        Some(Finding::on(name, text).with_next(next))
+    }
+}
+
+/// Checks that a majority of the voters follows a leader.
+pub(super) fn quorum(inputs: &HealthInputs) -> RuleOutcome {
+    let state = inputs.state;
+    if inputs.etcd.is_none() {
+        return RuleOutcome::Omitted;
+    }
+    if state
+        .etcd()
+        .nodes()
+        .all(|(_, node)| matches!(node.phase, EtcdMemberPhase::Founding | EtcdMemberPhase::Waiting))
+    {
+        return found(["etcd has not started yet".to_owned()]);
+    }
+    let voters = state.etcd_voters().map(|(id, has_data)| {
+        let name = state.name_or_id(&id);
+        let is_down = inputs.silent.contains(&id);
+        (if has_data { Voter::of(inputs, &name, is_down) } else { Voter::Lost }, name)
+    });
+    let mut voters: Vec<_> = voters.collect();
+    voters.sort();
+    let at_least = |least| voters.iter().filter(|(voter, _)| *voter >= least).count();
+    let (all, needed, up) = (voters.len(), voters.len() / 2 + 1, at_least(Voter::Leaderless));
+    if at_least(Voter::Serving) >= needed {
+        return RuleOutcome::Checked(Vec::new());
+    }
+    let cause = if up < needed { "no majority" } else { "no leader" };
+    let summary =
+        format!("quorum lost, so etcd accepts no writes: {cause} with {up} of {all} voters up");
+    // Without a majority, the lack of a leader is only a consequence.
+    voters.retain(|(voter, _)| up >= needed || *voter != Voter::Leaderless);
+    let causes = voters.iter().filter_map(|(voter, name)| voter.finding(name));
+    found([Finding::from(summary)].into_iter().chain(causes))
+}
+
+/// Finds the members without an answer, and then those with an error.
+pub(super) fn unreachable(inputs: &HealthInputs) -> RuleOutcome {
+    let mut members: Vec<_> = inputs.etcd.iter().flatten().collect();
+    members.sort_by_key(|member| (member.unreachable.is_empty(), &member.node));
+    found(members.into_iter().filter_map(|member| {
+        // An alarm is an answer, and another condition reports it.
+        let errors: Vec<_> =
+            member.errors.iter().filter(|error| !is_alarm(error)).cloned().collect();
+        let text = format!("{}{}", member.unreachable, errors.join(", "));
+        let finding = Finding::on(&member.node, format!("{}: {text}", member.node));
+        let has_logs = inputs.node(&member.node).is_some();
+        (!text.is_empty())
+            .then(|| if has_logs { finding } else { finding.with_next("describe NODE") })
+    }))
+}
+
+pub(super) fn alarms(inputs: &HealthInputs) -> RuleOutcome {
+    let finding = |alarm: &wire::EtcdAlarm| match alarm.node.as_str() {
+        "" => format!("unknown member {}: {}", alarm.member_id, alarm.alarm).into(),
+        node => Finding::on(node, format!("{node}: {}", alarm.alarm)),
+    };
+    match &inputs.probes.alarms {
+        Some(Ok(alarms)) => found(alarms.iter().map(finding)),
+        Some(Err(why)) => RuleOutcome::Unknown(why.clone()),
+        None => RuleOutcome::Omitted,
+    }
+}
+
+pub(super) fn near_quota(inputs: &HealthInputs) -> RuleOutcome {
+    found(inputs.etcd.iter().flatten().filter_map(
+        |wire::EtcdMemberStatus { node, db_size, .. }| {
+            let percent = db_size / (EtcdTuning::default().quota / 100);
+            (percent >= 80).then(|| Finding::on(node, format!("{node} uses {percent} %")))
+        },
+    ))
+}
+
+pub(super) fn lag(inputs: &HealthInputs) -> RuleOutcome {
+    let members = inputs.etcd.iter().flatten();
+    inputs.compared(lagging(members.map(|member| (&member.node, member.raft_applied_index))))
+}
+
+/// Lists the versions of the members that answer, if they differ.
+pub(super) fn mixed_versions(inputs: &HealthInputs) -> RuleOutcome {
+    let versions = inputs.etcd.iter().flatten().map(|member| member.version.as_str());
+    let mut versions: Vec<_> = versions.filter(|version| !version.is_empty()).collect();
+    versions.sort_unstable();
+    versions.dedup();
+    found((versions.len() > 1).then(|| versions.join(" and ")))
+}
+
+pub(super) fn foreign_members(inputs: &HealthInputs) -> RuleOutcome {
+    let Some(listed) = &inputs.probes.listed else { return RuleOutcome::Omitted };
+    let others = listed.iter().filter(|member| !is_control_plane(inputs.state, &member.name));
+    found(others.map(|member| format!("not {}", member.id)))
+}

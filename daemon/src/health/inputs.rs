@@ -1,0 +1,116 @@
+//! The inputs of the rules, grouped by the cost of gathering them.
+
+use std::collections::BTreeSet;
+
+use muster_messages::operator as wire;
+use muster_state::ClusterState;
+use muster_state::rollout::Rollout;
+use muster_types::{NodeId, NodeName, UnixMillis};
+
+use super::finding::{Finding, RuleOutcome, found};
+
+/// The work that gathers inputs. Each level includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum InputCost {
+    /// This node's memory: its replica, Raft and gossip. No I/O.
+    Local,
+    /// One status call to each node and to each member of etcd.
+    Status,
+    /// Probes of ports, reads through both quorums, and hashes of etcd's data.
+    Probes,
+}
+
+/// Everything that the rules read. Parts that were not gathered are empty.
+#[derive(Debug)]
+pub(crate) struct HealthInputs<'a> {
+    pub(crate) state: &'a ClusterState,
+    pub(crate) now: UnixMillis,
+    /// The current rollout, or the plan of a dry run.
+    pub(crate) rollout: Option<&'a Rollout>,
+    /// The time that the rollout's windows and deadlines use.
+    pub(crate) rollout_time: UnixMillis,
+    /// The reason why no leader confirms `state`.
+    pub(crate) leaderless: Option<String>,
+    pub(crate) raft_voters: BTreeSet<NodeId>,
+    /// Members that did not answer. For one that was not asked, gossip decides.
+    pub(crate) silent: BTreeSet<NodeId>,
+    pub(crate) cordoned: BTreeSet<NodeName>,
+    /// From [`InputCost::Status`] on.
+    pub(crate) nodes: Vec<wire::NodeStatusReply>,
+    /// From [`InputCost::Status`] on.
+    pub(crate) etcd: Option<Vec<wire::EtcdMemberStatus>>,
+    pub(crate) probes: HealthProbes,
+}
+
+/// The inputs of [`InputCost::Probes`].
+#[derive(Debug, Default)]
+pub(crate) struct HealthProbes {
+    /// Control-plane nodes, each with its probes of the others' ports.
+    pub(crate) ports: Vec<wire::NodeStatusReply>,
+    /// Some workers, each with its probes of the control plane.
+    pub(crate) workers: Vec<wire::NodeStatusReply>,
+    /// etcd's members; `None` without an answer.
+    pub(crate) listed: Option<Vec<wire::EtcdMember>>,
+    /// The ids that each member of etcd lists, by the name of its node.
+    pub(crate) member_lists: Vec<(String, BTreeSet<String>)>,
+    pub(crate) alarms: Option<Result<Vec<wire::EtcdAlarm>, String>>,
+    /// Differences in etcd's data; `None` if it was not compared.
+    pub(crate) differences: Option<Vec<String>>,
+}
+
+impl<'a> HealthInputs<'a> {
+    /// Creates the inputs that follow from the state alone.
+    pub(crate) fn new(state: &'a ClusterState, now: UnixMillis) -> Self {
+        Self {
+            state,
+            now,
+            rollout: state.rollout().map(AsRef::as_ref),
+            rollout_time: now,
+            leaderless: None,
+            raft_voters: BTreeSet::new(),
+            silent: BTreeSet::new(),
+            cordoned: BTreeSet::new(),
+            nodes: Vec::new(),
+            etcd: None,
+            probes: HealthProbes::default(),
+        }
+    }
+
+    pub(crate) fn answering(&self) -> impl Iterator<Item = &wire::NodeStatusReply> + Clone {
+        self.nodes.iter().filter(|node| node.unreachable.is_empty())
+    }
+
+    /// Returns the status of a node that has answered.
+    pub(crate) fn node(&self, name: &str) -> Option<&wire::NodeStatusReply> {
+        self.answering().find(|node| node.name == name)
+    }
+
+    /// Applies a rule to each node that has answered.
+    pub(crate) fn each_node(
+        &self,
+        rule: impl Fn(&wire::NodeStatusReply) -> Option<String>,
+    ) -> RuleOutcome {
+        found(self.answering().filter_map(|node| Some(Finding::on(&node.name, rule(node)?))))
+    }
+
+    /// Qualifies findings in the state, which may be old without a leader.
+    pub(crate) fn confirmed(&self, findings: Vec<String>) -> RuleOutcome {
+        match self.leaderless {
+            None => found(findings),
+            Some(_) => RuleOutcome::Unknown("no leader confirms this node's state".to_owned()),
+        }
+    }
+
+    /// Qualifies a comparison of the nodes that answer. In a minority only its findings count.
+    pub(crate) fn compared(&self, findings: Vec<impl Into<Finding>>) -> RuleOutcome {
+        if findings.is_empty() && self.leaderless.is_some() {
+            return RuleOutcome::Unknown("there is no majority to compare".to_owned());
+        }
+        found(findings)
+    }
+
+    /// Omits a result in a cluster without Kubernetes.
+    pub(crate) fn with_kubernetes(&self, outcome: RuleOutcome) -> RuleOutcome {
+        if self.state.kubernetes().is_some() { outcome } else { RuleOutcome::Omitted }
+    }
+}
