@@ -8,6 +8,7 @@ mod audit;
 mod candidates;
 mod cluster;
 mod completion;
+mod conditions;
 mod config;
 mod confirm;
 mod context;

@@ -22,8 +22,21 @@ impl ApiClient {
         &mut self,
         what: &'static str,
     ) -> Result<MembersReply, CallError> {
+        self.request_members(what, MembersRequest::default()).await
+    }
+
+    /// Lists the members, each with the release that it runs.
+    pub(crate) async fn list_members_with_releases(&mut self) -> Result<MembersReply, CallError> {
+        self.request_members("list the members", MembersRequest { with_releases: true }).await
+    }
+
+    async fn request_members(
+        &mut self,
+        what: &'static str,
+        request: MembersRequest,
+    ) -> Result<MembersReply, CallError> {
         let reply = self
-            .call(CallIdempotency::Idempotent, what, MembersRequest {}, async |client, request| {
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 client.members(request).await
             })
             .await?;

@@ -60,6 +60,11 @@ impl RaftGroup {
         Some(since).filter(|since| *since >= STUCK_AFTER)
     }
 
+    /// Typical duration of a commit to this node's log, or that of a commit that hangs.
+    pub(crate) fn disk_latency(&self) -> Option<Duration> {
+        self.channels.stall.latency()
+    }
+
     /// Refuses a peer's message while openraft is blocked: it would be queued in memory without
     /// bound. To Raft this is a lost message.
     pub(crate) fn check_accepts_messages(&self) -> Result<(), GroupError> {

@@ -187,6 +187,7 @@ fn member(state: &ClusterState, live: &LiveStatus, member: &Member) -> wire::Mem
         raft_voter,
         etcd: etcd.into(),
         version: member.version.to_string(),
+        release: String::new(),
         config_version: member.config_version.0,
         last_seen_ms: liveness.silent_for.map(whole_millis),
     }

@@ -109,7 +109,7 @@ async fn latencies(
         for _ in 0..200 {
             let start = Instant::now();
             match call {
-                "members" => drop(client.members(wire::MembersRequest {}).await?),
+                "members" => drop(client.members(wire::MembersRequest::default()).await?),
                 "status" => drop(client.status(wire::StatusRequest {}).await?),
                 _ => drop(read_log(client, Some(100)).await?),
             }
@@ -139,7 +139,7 @@ async fn rate(
             let mut times = Vec::new();
             while start.elapsed() < Duration::from_secs(2) {
                 let sent = Instant::now();
-                client.members(wire::MembersRequest {}).await?;
+                client.members(wire::MembersRequest::default()).await?;
                 times.push(sent.elapsed());
             }
             anyhow::Ok(times)

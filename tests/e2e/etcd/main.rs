@@ -2,6 +2,7 @@
 //! versions of etcd.
 
 mod audited;
+mod conditions;
 mod confirmations;
 mod differing_data;
 mod moved_founder;

@@ -249,7 +249,8 @@ impl Client {
     }
 
     async fn read_members(&mut self) -> Result<()> {
-        let answer = with_timeout(self.operator.members(MembersRequest {})).await?.into_inner();
+        let answer =
+            with_timeout(self.operator.members(MembersRequest::default())).await?.into_inner();
         if !answer.stale && !answer.leader.is_empty() {
             *self.recorder.leader.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(answer.leader);

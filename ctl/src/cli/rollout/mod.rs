@@ -90,7 +90,8 @@ impl RolloutCommand {
             Self::Status(Status { watch: false }) => {
                 let mut reply = list_rollouts(api).await?;
                 let last = reply.rollouts.pop();
-                return Ok(out.show(&RolloutView::new(last, reply.waiting_for, reply.now_ms))?);
+                let view = RolloutView::new(last, reply.waiting_for, reply.now_ms);
+                return Ok(out.show(&view.with_conditions(reply.conditions))?);
             }
             Self::List => {
                 let reply = list_rollouts(api).await?;

@@ -152,7 +152,7 @@ impl Start {
             order: self.order,
             group_by: self.group_by.unwrap_or_default(),
         };
-        let StartRolloutReply { rollout, waiting_for, warnings } = api
+        let StartRolloutReply { rollout, waiting_for, warnings, conditions } = api
             .call(CallIdempotency::Idempotent, what, request, async |client, request| {
                 if is_privileged {
                     client.start_privileged_rollout(request).await
@@ -178,11 +178,12 @@ impl Start {
         let now = rollout.as_ref().map_or(0, last_change);
         let nodes = rollout.as_ref().map(|rollout| rollout.nodes.clone()).unwrap_or_default();
         let rounds = (phases, stages_left(rollout.as_ref()));
-        out.show(&RolloutView::new(rollout, waiting_for, now))?;
+        let is_older_node = conditions.is_empty();
+        out.show(&RolloutView::new(rollout, waiting_for, now).with_conditions(conditions))?;
         if self.dry_run {
             let members = api.list_members().await?.members;
             out.note(&estimate(&nodes, &members, self.settle, self.max_unavailable, rounds));
-        } else if !self.allow_outage && out.is_table() {
+        } else if is_older_node && !self.allow_outage && out.is_table() {
             // The rollout has started, so a failure only omits the advice.
             if api.list_members().await.is_ok_and(|reply| needs_outage(&nodes, &reply.members)) {
                 out.note(NEEDS_OUTAGE);

@@ -169,12 +169,10 @@ impl Operator for ScriptedOperator {
         let looks = self.0.received.lock().unwrap().calls.len();
         let moving = format!("worker-1: no answer for {looks} s");
         let check = |name: &str, passed, detail: &str| Check {
-            next: String::new(),
-            warning: false,
             name: name.to_owned(),
             passed,
             detail: detail.to_owned(),
-            unknown: false,
+            ..Check::default()
         };
         let mut checks = vec![check("raft", true, "3 of 3"), check("etcd", passed, &moving)];
         if timeout_of(request.metadata().as_ref())

@@ -15,6 +15,7 @@ use tonic::metadata::MetadataValue;
 
 use crate::etcd::clients::{CreateEtcdClientError, EtcdClients};
 use crate::etcd::comparison::EtcdDataComparison;
+use crate::health::running_releases::RunningReleases;
 use crate::machine::calls::NodeCalls;
 use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
@@ -36,6 +37,7 @@ pub struct OperatorContext {
     pub(super) endpoint: Endpoint,
     etcd: Mutex<EtcdClients>,
     pub(super) etcd_comparison: EtcdDataComparison,
+    pub(super) running_releases: RunningReleases,
 }
 
 /// The author of a call, and the node that the call names.
@@ -74,8 +76,8 @@ impl OperatorContext {
         node_calls: Arc<NodeCalls>,
         liveness: watch::Receiver<LivenessView>,
     ) -> Self {
-        let (etcd, etcd_comparison) = Default::default();
-        Self { group, node_calls, liveness, endpoint, etcd, etcd_comparison }
+        let (etcd, etcd_comparison, running_releases) = Default::default();
+        Self { group, node_calls, liveness, endpoint, etcd, etcd_comparison, running_releases }
     }
 
     /// Returns the author of an operator's commands, with its address if every member can read it.

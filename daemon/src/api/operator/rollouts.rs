@@ -79,14 +79,21 @@ impl OperatorContext {
             planned
                 .nodes
                 .sort_by_key(|node| (!control_plane.contains(&node.node), node.node == leader));
-            let waiting_for = reasons(&state, &planned, &observed, self.group.deadline_time());
+            let mut waiting_for = reasons(&state, &planned, &observed, self.group.deadline_time());
+            let conditions =
+                self.rollout_conditions(&state, &planned, Some(&observed), &mut waiting_for).await;
             let rollout = Some(view::rollout(&state, &planned));
-            return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings });
+            return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings, conditions });
         }
         self.propose(Command::StartRollout(Box::new(start))).await?;
         let state = self.current().await?;
-        let reply =
+        let mut reply =
             started(&state).ok_or_else(|| Status::internal("the rollout is no longer known"))?;
+        if let Some(rollout) = state.rollout().filter(|rollout| rollout.nonce == nonce) {
+            let reasons = &mut reply.waiting_for;
+            reply.conditions =
+                self.rollout_conditions(&state, rollout, Some(&observed), reasons).await;
+        }
         Ok(wire::StartRolloutReply { warnings, ..reply })
     }
 
@@ -164,13 +171,13 @@ impl OperatorContext {
         _: wire::ListRolloutsRequest,
     ) -> Result<wire::ListRolloutsReply, Status> {
         let state = self.current().await?;
-        let (waiting_for, switched_off) = match state.rollout() {
+        let waits = match state.rollout() {
             Some(rollout) => self.waiting_for(&state, rollout).await?,
-            None => (Vec::new(), Vec::new()),
+            None => wire::ListRolloutsReply::default(),
         };
         let rollouts = state.rollouts().map(|rollout| view::rollout(&state, rollout)).collect();
         let now_ms = self.group.deadline_time().as_millis();
-        Ok(wire::ListRolloutsReply { rollouts, waiting_for, now_ms, switched_off })
+        Ok(wire::ListRolloutsReply { rollouts, now_ms, ..waits })
     }
 
     pub(super) async fn check_disruption(
@@ -211,9 +218,10 @@ impl OperatorContext {
         &self,
         state: &ClusterState,
         rollout: &Rollout,
-    ) -> Result<(Vec<String>, Vec<String>), Status> {
+    ) -> Result<wire::ListRolloutsReply, Status> {
         if rollout.phase != RolloutPhase::Running && rollout.disrupted().next().is_none() {
-            return Ok((Vec::new(), Vec::new()));
+            let conditions = self.rollout_conditions(state, rollout, None, &mut Vec::new()).await;
+            return Ok(wire::ListRolloutsReply { conditions, ..Default::default() });
         }
         let nodes = relevant(state, rollout, &self.liveness());
         let observed = self.observe(state, Some(rollout), nodes).await?;
@@ -234,7 +242,14 @@ impl OperatorContext {
                 _ => switched_off.push(name),
             }
         }
-        Ok((reasons, switched_off))
+        let conditions =
+            self.rollout_conditions(state, rollout, Some(&observed), &mut reasons).await;
+        Ok(wire::ListRolloutsReply {
+            waiting_for: reasons,
+            switched_off,
+            conditions,
+            ..Default::default()
+        })
     }
 
     pub(super) async fn observe(
