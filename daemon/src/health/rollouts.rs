@@ -118,10 +118,7 @@ pub(super) fn closed_window(inputs: &HealthInputs) -> Option<Finding> {
     Some(if is_plan(rollout) {
         Finding::from(format!("the rollout would wait: {opens}")).with_next("")
     } else {
-        format!(
-            "{} waits: {opens}; to run it now, abort it and start it without --window",
-            title(rollout)
-        )
+        format!("{} waits: {opens}; to run it now, start it without --window after `musterctl rollout abort`", title(rollout))
         .into()
     })
 }
@@ -144,7 +141,7 @@ pub(super) fn settling(inputs: &HealthInputs) -> Option<Finding> {
     let end = rollout.created_at.saturating_add(settle);
     let left = match end.saturating_duration_since(inputs.rollout_time).as_secs() {
         0 => String::new(),
-        seconds => format!(", at least {seconds} s more"),
+        seconds => format!(", about {seconds} s more"),
     };
     let checks = if rollout.options.checks.is_empty() { "" } else { ", and for its checks" };
     let title = title(rollout);
@@ -162,5 +159,8 @@ pub(super) fn progress(inputs: &HealthInputs) -> Option<Finding> {
     } else if awaited_nodes(inputs).is_empty() {
         parts.extend(view::missing_release(state, rollout));
     }
+    let others = state.rollouts().filter(|other| other.id != rollout.id);
+    let deferred = others.filter(|other| other.phase == RolloutPhase::Running);
+    parts.extend(deferred.map(|other| format!("{} follows in its window", title(other))));
     Some(parts.join("; ").into())
 }

@@ -98,7 +98,9 @@ pub(super) fn missing_snapshot(inputs: &HealthInputs) -> RuleOutcome {
     if overdue.is_some() || is_uploaded || last_download(state).is_some() {
         return found(overdue);
     }
-    let text = if scheduled.iter().all(|of| of.saved.is_empty()) {
+    let text = if inputs.silent.iter().any(|node| state.is_control_plane(node)) {
+        "the nodes that answer know of no snapshot outside of the cluster"
+    } else if scheduled.iter().all(|of| of.saved.is_empty()) {
         "no snapshot has been taken yet"
     } else {
         "no snapshot has left the cluster yet; the scheduled ones are only on its own disks"

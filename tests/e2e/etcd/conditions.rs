@@ -39,7 +39,6 @@ fn until_condition(
                 found["result"] == result && found["detail"].to_string().contains(words),
                 "{found}"
             );
-            eprintln!("$ {line}\n{shown}"); // LOOK
             Ok(found["next"].as_str().unwrap_or_default().replace("musterctl ", ""))
         })
     });
@@ -75,14 +74,14 @@ fn a_lost_quorum_of_etcd_is_the_first_failure() {
         OVERVIEWS.iter().try_for_each(|line| is_first(&cluster, line))?;
         cluster.run("health")?.failure(3)?;
         let status = cluster.run("status -o json")?.json()?;
-        let states = [0, 1].map(|node| &status["nodes"][node]["units"][0]["state"]);
-        ensure!(states == ["running", "stopped"], "{status}");
+        let units = [0, 1].map(|node| &status["nodes"][node]["units"][0]["state"]);
+        ensure!(units == ["running", "stopped"], "{status}");
         cluster.run(&next)?.success()?;
         until_condition(&cluster, &OVERVIEWS, ("etcd-quorum", "ok"), "")?;
 
         cluster.kill("cp-2")?;
         cluster.kill("cp-3")?;
-        until_condition(&cluster, &OVERVIEWS, ("raft-quorum", "failed"), "")?;
+        until_condition(&cluster, &OVERVIEWS, ("raft-quorum", "failed"), "no leader")?;
         OVERVIEWS.iter().try_for_each(|line| is_first(&cluster, line))
     });
 }
@@ -166,9 +165,6 @@ fn an_upgrade_names_a_dead_worker_and_then_the_release_of_each_node() {
         for line in ["members", "status", "version"] {
             cluster.until_shown(line, "release 0.7.0")?;
         }
-        for line in ["members", "version", "describe cp-1"] {
-            eprintln!("{}", text(&cluster, line)?);
-        } // LOOK
         cluster.until_shown("describe worker-1", "release    0.7.0")
     });
 }
