@@ -16,6 +16,7 @@ use tonic::metadata::MetadataValue;
 use crate::audit::deferred::DeferredAudit;
 use crate::etcd::clients::{CreateEtcdClientError, EtcdClients};
 use crate::etcd::comparison::EtcdDataComparison;
+use crate::health::running_releases::RunningReleases;
 use crate::machine::calls::NodeCalls;
 use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
@@ -39,6 +40,7 @@ pub struct OperatorContext {
     etcd: Mutex<EtcdClients>,
     pub(super) etcd_comparison: EtcdDataComparison,
     pub(super) deferred_audit: DeferredAudit,
+    pub(super) running_releases: RunningReleases,
 }
 
 /// The author of a call, and the node that the call names.
@@ -79,9 +81,18 @@ impl OperatorContext {
         node_calls: Arc<NodeCalls>,
         liveness: watch::Receiver<LivenessView>,
     ) -> Self {
-        let (etcd, etcd_comparison) = Default::default();
         let deferred_audit = DeferredAudit::in_state_dir(&node_calls.disruptions.paths.state_dir);
-        Self { group, node_calls, liveness, endpoint, etcd, etcd_comparison, deferred_audit }
+        let (etcd, etcd_comparison, running_releases) = Default::default();
+        Self {
+            group,
+            node_calls,
+            liveness,
+            endpoint,
+            etcd,
+            etcd_comparison,
+            deferred_audit,
+            running_releases,
+        }
     }
 
     /// Returns the author of an operator's commands, with its address if every member can read it.
