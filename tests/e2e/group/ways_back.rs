@@ -106,8 +106,8 @@ fn rollbacks_pass_failed_and_aborted_upgrades_down_to_the_installed_program() {
         let file = cluster.operator.dir().join("0.2.1.release");
         cluster.ctl(&["release", "import", &file.display().to_string()])?.success()?;
 
-        for expected in ["0.2.1", "0.1.0", "0.1.0"] {
-            cluster.run(&format!("rollback {OPTIONS}"))?.success()?;
+        for (more, expected) in [("", "0.2.1"), ("", "0.2.1"), (" --from 0.2.1", "0.1.0")] {
+            cluster.run(&format!("rollback {OPTIONS}{more}"))?.success()?;
             until_running(&cluster, &[expected; 2])?;
         }
         Ok(())

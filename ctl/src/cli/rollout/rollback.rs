@@ -26,6 +26,9 @@ const FALLBACK_MARGIN: Duration = Duration::from_mins(2);
     musterctl rollback --watch\n  \
     musterctl rollback -n worker-1")]
 pub(crate) struct Rollback {
+    /// Release to leave; needed to go further back after a rollback [default: that of the last upgrade]
+    #[arg(long, value_name = "VERSION")]
+    from: Option<String>,
     #[command(flatten)]
     start: Start,
 }
@@ -43,11 +46,12 @@ impl Rollback {
             .pop()
             .filter(|_| !self.start.dry_run)
             .and_then(open_upgrade);
-        let result = self.start.clone().run(kind(String::new()), api, out).await;
+        let from = self.from.map(|version| version.trim_start_matches('v').to_owned());
+        let result = self.start.clone().run(kind(from.clone().unwrap_or_default()), api, out).await;
         // The cluster aborts an upgrade, but refuses the rollback while a node of it is away.
         match open {
             Some((upgrade, version)) if result.is_err() && await_end(&upgrade, api).await => {
-                self.start.run(kind(version), api, out).await
+                self.start.run(kind(from.unwrap_or(version)), api, out).await
             }
             _ => result,
         }

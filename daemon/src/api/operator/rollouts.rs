@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_messages::operator as wire;
 use muster_messages::operator::control_rollout_request::Action;
 use muster_messages::operator::disruption::Kind;
-use muster_state::command::{ControlRollout, RolloutAction, RolloutStep};
+use muster_state::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout};
 use muster_state::rollout::{
     Disruption, DrainPolicy, IS_OFF, NodeProgress, Rollout, RolloutDecision, RolloutObservation,
     RolloutPhase, SettleTime, next_step, obstacles, view,
@@ -60,17 +60,8 @@ impl OperatorContext {
         if let Some(reply) = started(&state) {
             return Ok(reply);
         }
-        let (replaced, mut warnings) = match &start.disruption {
-            Disruption::Rollback { release } => {
-                (state.rollout_before_rollback(), state.rollback_warnings(release))
-            }
-            _ => (None, Vec::new()),
-        };
-        let state = match replaced {
-            Some(open) => Arc::new(state.after_abort(open, start.by).map_err(refusal_status)?),
-            None => Arc::clone(&state),
-        };
-        state.check_start_at(&start, self.group.deadline_time()).map_err(refusal_status)?;
+        let (state, replaced, mut warnings) =
+            self.state_at_start(state, &start).map_err(refusal_status)?;
         state
             .check_feature_level(Command::StartRollout(Box::new(start.clone())).feature_level())
             .map_err(refusal_status)?;
@@ -97,7 +88,7 @@ impl OperatorContext {
             return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings, conditions });
         }
         if let Some(open) = replaced {
-            self.abort_for_rollback(open.id, start.by).await?;
+            self.abort_for_rollback(open, start.by).await?;
         }
         self.propose(Command::StartRollout(Box::new(start))).await?;
         let state = self.current().await?;
@@ -109,6 +100,26 @@ impl OperatorContext {
                 self.rollout_conditions(&state, rollout, Some(&observed), reasons).await;
         }
         Ok(wire::StartRolloutReply { warnings, ..reply })
+    }
+
+    /// Checks that a rollout may start. Returns the state in which it does, the upgrade that it aborts, and warnings.
+    fn state_at_start(
+        &self,
+        state: Arc<ClusterState>,
+        start: &StartRollout,
+    ) -> Result<(Arc<ClusterState>, Option<LogIndex>, Vec<String>), CommandRefusal> {
+        let mut warnings = Vec::new();
+        if let Disruption::Rollback { release } = &start.disruption {
+            warnings = state.rollback_warnings(release);
+            if let Some(open) = state.rollout_before_rollback() {
+                // It also takes the upgrade's place before a deferred rollout, even if that one's window is open.
+                let after = state.after_abort(open, start.by)?;
+                after.planned_rollout(start)?;
+                return Ok((Arc::new(after), Some(open.id), warnings));
+            }
+        }
+        state.check_start_at(start, self.group.deadline_time())?;
+        Ok((state, None, warnings))
     }
 
     /// Aborts an upgrade. A node that holds the slot keeps it, and the rollback is refused until that node is back.

@@ -100,9 +100,9 @@ impl ClusterState {
             || member.is_control_plane() && rollout.is_past_first_stage()
     }
 
-    /// Returns the newest release that a rollback leaves now. `aborted`: the version of an upgrade that the caller has
-    /// aborted for this rollback; empty for none.
-    pub fn release_to_roll_back(&self, aborted: &str) -> Result<Digest, CommandRefusal> {
+    /// Returns the newest release that a rollback leaves now. `from`: the version that the caller wants to leave;
+    /// empty for that of the last upgrade.
+    pub fn release_to_roll_back(&self, from: &str) -> Result<Digest, CommandRefusal> {
         let refuse = |message| Err(CommandRefusal::new(RefusalKind::Invalid, message));
         let Some((release, last)) = self.last_switch() else {
             return refuse("none of the last rollouts is an upgrade; see `musterctl rollout list`");
@@ -116,15 +116,23 @@ impl ClusterState {
         let is_open = self.rollout().is_some_and(|current| current.id == last.id);
         let has_failed =
             last.nodes.iter().any(|node| matches!(node.progress, NodeProgress::Failed { .. }));
+        let is_named = |digest: &Digest| self.version_of(digest).as_deref() == Some(from);
         // An operator who interrupts an upgrade means that one, even if it has changed no node yet.
-        let is_interrupted = is_upgrade
-            && (is_open && !has_failed || self.version_of(&release).as_deref() == Some(aborted));
-        match self.upgrade_history().0.last() {
+        let is_interrupted =
+            is_named(&release) || !has_failed && (is_open || last.phase == RolloutPhase::Aborted);
+        let history = self.upgrade_history();
+        match history.0.last() {
+            Some(group) if is_named(&group.release) => Ok(group.release),
+            _ if !from.is_empty() && !is_named(&release) => refuse(
+                "that is not the release of the last upgrade that the nodes have kept; see `musterctl rollout list`",
+            ),
+            // A repeated rollback goes no further back.
+            _ if !is_upgrade => Ok(release),
             Some(group) if !(group.is_finished && is_interrupted) => Ok(group.release),
-            _ if is_interrupted || is_open || !is_upgrade => Ok(release),
+            _ if is_open || is_named(&release) => Ok(release),
             _ => refuse(
-                "no node has kept the release of an upgrade, so there is nothing to undo; see `musterctl \
-                 rollout list`",
+                "no node has kept the release of the last upgrade, so there is nothing to undo; see `musterctl \
+                 rollout list`, and --from for an earlier one",
             ),
         }
     }

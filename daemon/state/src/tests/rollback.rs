@@ -86,7 +86,11 @@ impl Model {
     }
 
     fn roll_back(&mut self, done: &[u8]) {
-        let Ok(release) = self.replica.state.release_to_roll_back("") else { return };
+        self.roll_back_from("", done);
+    }
+
+    fn roll_back_from(&mut self, from: &str, done: &[u8]) {
+        let Ok(release) = self.replica.state.release_to_roll_back(from) else { return };
         self.start(Disruption::Rollback { release });
         for node in done {
             let left = [self.replica.state.also_rolled_back(&release), vec![release]].concat();
@@ -135,7 +139,10 @@ proptest! {
     fn each_rollback_reaches_the_last_good_state(operations in prop::collection::vec(operation(), 1..10)) {
         let (mut model, mut good) = (Model::new(5), vec![INSTALLED]);
         let to_the_start = vec![Operation::Rollback(NODES.to_vec()); operations.len()];
+        let mut needs_name = false;
         for operation in operations.into_iter().chain(to_the_start) {
+            let is_named = needs_name;
+            needs_name = matches!(operation, Operation::Aborted(..) | Operation::Rollback(_));
             match operation {
                 Operation::Finished(release) => {
                     model.upgrade(release, &NODES, None);
@@ -148,9 +155,10 @@ proptest! {
                 }
                 Operation::Failed(release, nodes) => model.upgrade(release, &nodes[1..], Some(nodes[0])),
                 Operation::Rollback(nodes) => {
-                    good.pop_if(|last| *last != INSTALLED && model.all_run(*last));
+                    let left = good.pop_if(|last| *last != INSTALLED && model.all_run(*last));
+                    let from = left.filter(|_| is_named).map(|left| format!("0.{left}.0"));
                     let expected = *good.last().unwrap();
-                    model.roll_back(&nodes);
+                    model.roll_back_from(&from.unwrap_or_default(), &nodes);
                     if !model.all_run(expected) {
                         prop_assert!(nodes.len() < NODES.len(), "{:?}", model.nodes);
                         model.roll_back(&NODES);
@@ -176,6 +184,23 @@ fn a_rollback_that_interrupts_an_upgrade_spares_the_one_before() {
     assert_eq!(state.release_to_roll_back("0.3.0"), Ok(digest(3)));
     assert_eq!(state.release_to_roll_back(""), Ok(digest(2)));
     assert!(state.rollback_warnings(&digest(2))[0].ends_with("so the nodes leave 0.2.0"));
+}
+
+#[test]
+fn a_good_release_is_left_only_by_name_after_a_rollback_or_an_abort() {
+    let mut model = Model::new(4);
+    model.upgrade(2, &NODES, None);
+    model.upgrade(3, &NODES, None);
+    model.roll_back(&NODES);
+    model.roll_back(&NODES);
+    assert!(model.all_run(2));
+    model.upgrade(4, &[], None);
+    model.abort();
+    for from in ["", "0.5.0"] {
+        model.replica.state.release_to_roll_back(from).unwrap_err();
+    }
+    model.roll_back_from("0.2.0", &NODES);
+    assert!(model.all_run(INSTALLED));
 }
 
 #[test]
