@@ -226,8 +226,8 @@ impl OperatorContext {
         request: wire::EtcdDisarmRequest,
     ) -> Result<wire::EtcdAlarmsReply, Status> {
         let client = self.etcd(&self.group.state())?;
-        let alarms = client.alarms().await.map_err(|e| call_status(&e))?;
-        let names = names(&client.members().await.map_err(|e| call_status(&e))?);
+        let alarms = client.alarms().await.map_err(|e| not_begun(call_status(&e)))?;
+        let names = names(&client.members().await.map_err(|e| not_begun(call_status(&e)))?);
         let selected = alarms::select(&alarms, &names, &request.corrupt_member)?;
         for alarm in &selected {
             let subject =

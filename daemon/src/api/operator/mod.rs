@@ -45,7 +45,7 @@ use futures::future::BoxFuture;
 use muster_messages::OperatorMethod;
 use muster_services::operator::operator_server::Operator;
 use muster_transport::endpoint::timeout_of;
-use muster_types::wire::NODE_METADATA;
+use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
 use tonic::{Request, Response, Status};
 
 pub use access::check_forwarded;
@@ -96,6 +96,12 @@ fn target<T>(request: &Request<T>) -> Result<Option<String>, Status> {
 
 type ReplyFuture<'call, T> = BoxFuture<'call, Result<Response<T>, Status>>;
 
+/// Lets a call run to its end, also if its caller is gone.
+fn detach<T: Send + 'static>(reply: ReplyFuture<'static, T>) -> ReplyFuture<'static, T> {
+    let task = tokio::runtime::Handle::current().spawn(reply);
+    Box::pin(async move { task.await.map_err(|error| Status::unavailable(error.to_string()))? })
+}
+
 /// Implements the service: each call is answered by the method of [`OperatorContext`] that has its name. A call
 /// without such a method does not compile.
 ///
@@ -113,16 +119,18 @@ macro_rules! answer_calls {
                     Self: 'call,
                 {
                     fn answer(
-                        context: &OperatorContext,
+                        context: Arc<OperatorContext>,
                         request: Request<$request>,
-                    ) -> ReplyFuture<'_, $reply> {
-                        Box::pin(async move {
-                            let caller = caller(context, OperatorMethod::$call, &request)?;
+                    ) -> ReplyFuture<'static, $reply> {
+                        let has_id = request.metadata().contains_key(REQUEST_ID_METADATA);
+                        let reply: ReplyFuture<'static, $reply> = Box::pin(async move {
+                            let caller = caller(&context, OperatorMethod::$call, &request)?;
                             let handler = Box::pin(context.$method(&caller, request.into_inner()));
                             context.answer_once(&caller, OperatorMethod::$call, handler).await.map(Response::new)
-                        })
+                        });
+                        if const { retries::is_claimed(OperatorMethod::$call) } && has_id { detach(reply) } else { reply }
                     }
-                    answer(&self.context, request)
+                    answer(Arc::clone(&self.context), request)
                 }
             )+
         }

@@ -11,7 +11,7 @@ use muster_state::command::RequestId;
 use muster_state::feature_level::REQUEST_IDS;
 use muster_state::{Command, CommandOutcome, MAX_KEPT_REPLY, RequestResult};
 use muster_types::OperatorKey;
-use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
+use muster_types::wire::{NODE_METADATA, NOT_BEGUN_METADATA, REQUEST_ID_METADATA};
 use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -60,8 +60,9 @@ const fn effect(method: OperatorMethod) -> Option<Effect> {
         | M::UncordonNode
         | M::EtcdDisarm
         | M::EtcdDefrag
+        | M::AbortEtcdRestore
         | M::EtcdForfeitLeadership => Some(Effect::Action),
-        M::RemoveNode => Some(Effect::Steps),
+        M::RemoveNode | M::RestoreEtcd => Some(Effect::Steps),
         _ => None,
     }
 }
@@ -120,6 +121,18 @@ fn first_reply<const S: bool, R: KeptReply<S>>(
     })
 }
 
+/// Returns the message of an error after which the action may have taken place.
+fn uncertain_failure(status: &Status) -> Option<Vec<u8>> {
+    let is_uncertain = matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable)
+        && !status.metadata().contains_key(NOT_BEGUN_METADATA);
+    is_uncertain.then(|| status.message().into())
+}
+
+/// Returns true for a call that only one attempt may run. That attempt must outlive its connection.
+pub(super) const fn is_claimed(method: OperatorMethod) -> bool {
+    matches!(effect(method), Some(Effect::Action))
+}
+
 impl OperatorContext {
     /// Answers a call by its handler, unless its request has a result.
     pub(super) async fn answer_once<const S: bool, R: KeptReply<S>>(
@@ -139,9 +152,7 @@ impl OperatorContext {
         let result = handler.await;
         let ending = match &result {
             Ok(reply) => (effect != Effect::Command).then(|| (id, reply.to_bytes())),
-            // The action may still be under way.
-            Err(status) if status.code() == Code::DeadlineExceeded => None,
-            Err(_) => claim.map(|claim| (claim, None)),
+            Err(status) => claim.map(|claim| (claim, uncertain_failure(status))),
         };
         if let Some((id, reply)) = ending {
             timeout(RECORD_TIMEOUT, self.record_result(id, reply)).await.ok();
@@ -191,7 +202,7 @@ impl OperatorContext {
     }
 
     /// Claims an action. A claim is a result whose reply is the id of the attempt. A result under that id
-    /// releases the claim, and the next attempt takes the next turn.
+    /// is its failure. Unless that is [uncertain](uncertain_failure), the next attempt takes the next turn.
     async fn claim(&self, id: RequestId) -> Result<RequestId, Status> {
         let own = RequestId(rand::random(), rand::random());
         let mut turn = id.step(0);
@@ -209,15 +220,16 @@ impl OperatorContext {
                 }
             }
             let holder = self.result_of(turn).and_then(|claim| decode(&claim.reply?, "claim").ok());
-            match holder {
-                Some(holder) if holder == own => return Ok(own),
-                Some(holder) if self.result_of(holder).is_some() => turn = turn.step(0),
-                _ => {
-                    return Err(Status::unavailable(
-                        "an earlier attempt of this call has begun, and has no result yet; see `musterctl audit`",
-                    ));
-                }
+            if holder == Some(own) {
+                return Ok(own);
             }
+            let failure = holder.and_then(|holder| self.result_of(holder)).ok_or_else(|| {
+                Status::unavailable("an earlier attempt of this call has begun, and has no result yet; see `musterctl audit`")
+            })?;
+            if let Some(why) = failure.reply {
+                return Err(Status::unavailable(String::from_utf8_lossy(&why)));
+            }
+            turn = turn.step(0);
         }
     }
 

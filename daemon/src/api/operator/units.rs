@@ -135,7 +135,7 @@ impl OperatorContext {
         {
             return Ok(None);
         }
-        let observed = self.observe(&state, None, Vec::new()).await?;
+        let observed = self.observe(&state, None, Vec::new()).await.map_err(not_begun)?;
         let gate = obstacles(&state, &observed, &node, (SettleTime(Duration::ZERO), allow_outage));
         let health = observed.nodes.get(&node).filter(|health| health.waiting_for.is_none());
         let Some(health) = health.filter(|_| gate.is_empty()) else { return Ok(None) };
