@@ -68,7 +68,8 @@ pub(super) fn quorum(inputs: &HealthInputs) -> RuleOutcome {
         .nodes()
         .all(|(_, node)| matches!(node.phase, EtcdMemberPhase::Founding | EtcdMemberPhase::Waiting))
     {
-        return found(["etcd has not started yet".to_owned()]);
+        let restore = state.check_no_restore().err().map(|refusal| refusal.message);
+        return found([restore.unwrap_or_else(|| "etcd has not started yet".to_owned())]);
     }
     let voters = state.etcd_voters().map(|(id, has_data)| {
         let name = state.name_or_id(&id);

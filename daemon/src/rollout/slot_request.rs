@@ -164,6 +164,18 @@ async fn request_slot(
         if let Some(reason) = refusal.or_else(|| recent_failure(&state, &node, now)) {
             return Ok(RequestSlotReply { is_held: false, reason });
         }
+        // It overtakes a rollout only if it can go at once. Otherwise that one might never continue.
+        if state.rollout().is_some() {
+            let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
+            let found = observer
+                .observe(&state, None, [node])
+                .await
+                .map_err(|error| unavailable(&error))?;
+            let gate = obstacles(&state, &found, &node, (SettleTime(Duration::ZERO), false));
+            if let Some(reason) = gate.into_iter().next() {
+                return Ok(RequestSlotReply { is_held: false, reason });
+            }
+        }
         let proposed = group.propose(Command::StartRollout(Box::new(start))).await;
         if let Err(refusal) = proposed.map_err(|error| unavailable(&error))?.into_result() {
             return Ok(RequestSlotReply { is_held: false, reason: refusal.message });

@@ -158,6 +158,15 @@ impl ClusterState {
         if needed <= level {
             return Ok(());
         }
+        let silent = self.members_below(FeatureLevel::FIRST);
+        if self.feature_level.is_none() && !silent.is_empty() {
+            let message = format!(
+                "this needs feature level {needed} and the cluster uses {level} until every founder has run; start {}, \
+                 or use `musterctl node remove`",
+                silent.join(", ")
+            );
+            return Err(CommandRefusal::new(RefusalKind::NotEnabled, message));
+        }
         Err(CommandRefusal::new(
             RefusalKind::NotEnabled,
             format!(

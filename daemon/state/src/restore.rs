@@ -155,7 +155,12 @@ impl ClusterState {
     ) -> Result<CommandOutcome, CommandRefusal> {
         let restore = match step {
             EtcdRestoreStep::Begin(begin) => {
-                if self.etcd_restore.as_ref().is_some_and(|last| last.request == *begin) {
+                let content = |it: &BeginEtcdRestore| (it.id, it.source, it.digest);
+                if self
+                    .etcd_restore
+                    .as_ref()
+                    .is_some_and(|last| content(&last.request) == content(begin))
+                {
                     return Ok(CommandOutcome::Unchanged);
                 }
                 self.authorize_actor(&begin.by, OperatorMethod::RestoreEtcd)?;

@@ -107,6 +107,10 @@ fn a_running_cluster_returns_to_a_backup_and_then_to_the_state_before() {
             (revision(&cluster)?, done["previousData"].as_str().context("a file")?);
         cluster.run(&format!("read {before} -n cp-2"))?.success()?;
         cluster.run("service stop etcd -n cp-2 --yes")?.success()?;
+        cluster.until_shown(
+            &format!("etcd restore {before} --dry-run -n cp-2"),
+            "cannot save the present data",
+        )?;
         cluster.kill("cp-3")?;
         cluster.until_shown(&format!("etcd restore {before} --dry-run"), "cp-3 does not answer")?;
         ensure!(restore(&cluster, before)?["waiting"][0] == "cp-3");

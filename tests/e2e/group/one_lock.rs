@@ -162,6 +162,21 @@ fn a_stop_keeps_the_slot_through_the_crash_of_its_caller_until_its_node_is_remov
 }
 
 #[test]
+fn no_member_is_defragmented_while_another_has_failed() {
+    scenario("lock-defrag", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.kill("cp-3")?;
+        eventually("the refusal", || {
+            let error = cluster.run("etcd defrag -n cp-1")?.failure(1)?;
+            ensure!(error.contains("without cp-1, etcd would have no majority"), "{error}");
+            Ok(())
+        })
+    });
+}
+
+#[test]
 fn urgent_work_overtakes_a_rollout_that_waits_for_its_window() {
     scenario("lock-window", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;

@@ -11,7 +11,7 @@ mod watch;
 
 use clap::{Args, Subcommand};
 use muster_messages::operator::control_rollout_request::Action;
-use muster_messages::operator::rollout::Stage;
+use muster_messages::operator::rollout::{Phase, Stage};
 use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest, Rollout};
 
 use self::view::{RolloutListView, RolloutView};
@@ -19,7 +19,7 @@ use self::watch::{Goal, follow, list_rollouts};
 use super::failure::CommandFailure;
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallIdempotency};
-use crate::output::Printer;
+use crate::output::{Printer, print_notice};
 
 pub(crate) use self::can_go::CanGo;
 pub(crate) use self::power::PowerCommand;
@@ -114,6 +114,13 @@ impl RolloutCommand {
                 client.control_rollout(request).await
             })
             .await?;
+        let is_open = |other: &&Rollout| other.id != id && other.phase() == Phase::Running;
+        for other in before.rollouts.iter().filter(is_open) {
+            print_notice(&format!(
+                "Rollout {} is unchanged, and continues after this one; see `musterctl rollout list`.",
+                other.id
+            ));
+        }
         let now = rollout.as_ref().map_or(0, view::last_change).max(before.now_ms);
         Ok(out.show(&RolloutView::new(rollout, Vec::new(), now))?)
     }

@@ -44,6 +44,14 @@ impl OperatorContext {
         member: &MemberClient,
     ) -> Result<(), Status> {
         let mut slot = self.take_slot(caller, node, (SlotOperation::Defragment, false)).await?;
+        // A smaller etcd has no member to spare. One with an alarm takes no writes anyway, and this is its repair.
+        if self.group.state().etcd_voters().count() >= 3
+            && let Err(loss) =
+                self.await_etcd_majority(&node, &[], "and start or remove that member first").await
+            && !self.alarms().await.is_ok_and(|reply| !reply.alarms.is_empty())
+        {
+            return Err(loss);
+        }
         slot.begin().await?;
         let result = member.defragment().await;
         // Without an answer, etcd may still be at work.

@@ -30,11 +30,26 @@ impl OperatorContext {
         if stopping.is_empty() {
             return Ok(());
         }
+        self.await_etcd_majority(
+            node,
+            stopping,
+            "then repeat the command, which states the loss anew",
+        )
+        .await
+    }
+
+    /// Waits briefly until etcd has a majority without these nodes. `next` ends the refusal.
+    pub(super) async fn await_etcd_majority(
+        &self,
+        node: &NodeId,
+        stopping: &[String],
+        next: &str,
+    ) -> Result<(), Status> {
         let deadline = Instant::now() + MAJORITY_TIMEOUT;
         while let Some(loss) = self.etcd_loss(node, stopping).await? {
             if Instant::now() >= deadline {
                 return Err(Status::failed_precondition(format!(
-                    "{loss}; see `musterctl etcd status`, then repeat the command, which states the loss anew"
+                    "{loss}; see `musterctl etcd status`, {next}"
                 )));
             }
             sleep(CHECK_INTERVAL).await;

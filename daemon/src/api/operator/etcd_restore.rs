@@ -50,11 +50,19 @@ impl OperatorContext {
         let candidates = members.iter().zip(&nodes).filter(|(member, node)| {
             node.raft.is_some() && named.is_none_or(|named| named == member.id)
         });
-        let (_, source) = candidates
+        let (member, source) = candidates
             .min_by_key(|(member, node)| rank(&state, member, node))
             .ok_or_else(|| {
-                Status::failed_precondition("that node does not answer; name another one, or none")
-            })?;
+            Status::failed_precondition("that node does not answer; name another one, or none")
+        })?;
+        if !is_current(&state, member, source)
+            && members.iter().zip(&nodes).any(|(member, node)| is_current(&state, member, node))
+        {
+            return Err(Status::failed_precondition(format!(
+                "the etcd of {} does not serve, so it cannot save the present data; start it, or name another node",
+                source.name
+            )));
+        }
         let others = || nodes.iter().filter(|node| node.name != source.name);
         let name = |node: &wire::NodeInventory| node.name.clone();
         Ok(wire::PlanEtcdRestoreReply {
@@ -128,10 +136,13 @@ fn votes(state: &ClusterState, node: &NodeId) -> bool {
     state.etcd().node(node).is_some_and(|plan| matches!(plan.phase, EtcdMemberPhase::Voter { .. }))
 }
 
+fn is_current(state: &ClusterState, member: &Member, node: &wire::NodeInventory) -> bool {
+    node.etcd_serves && votes(state, &member.id)
+}
+
 /// Orders the nodes by the data that they would save: voters that serve come first, then the newest log.
 fn rank(state: &ClusterState, member: &Member, node: &wire::NodeInventory) -> impl Ord + use<> {
-    let is_current = node.etcd_serves && votes(state, &member.id);
-    (!is_current).then(|| Reverse(node.etcd.as_ref().map(convert::log_end)))
+    (!is_current(state, member, node)).then(|| Reverse(node.etcd.as_ref().map(convert::log_end)))
 }
 
 fn progress(state: &ClusterState) -> wire::EtcdRestoreReply {

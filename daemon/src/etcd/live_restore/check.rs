@@ -9,7 +9,7 @@ use muster_state::ClusterState;
 pub(crate) enum UnfitBackup {
     #[error(
         "the backup is of another cluster: none of its etcd members was ever one of this cluster; if that is \
-         intended, add --allow-foreign"
+         intended, or it is from before `musterd migrate`, add --allow-foreign"
     )]
     Foreign,
     #[error(

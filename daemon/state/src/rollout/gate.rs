@@ -96,6 +96,7 @@ pub fn obstacles(
     if !observed.nodes.contains_key(node) {
         found.push(format!("{} does not answer", name(node)));
     }
+    found.extend(state.check_no_restore().err().map(|refusal| refusal.message));
     if !state.is_control_plane(node) {
         return found;
     }
