@@ -101,7 +101,7 @@ fn rollbacks_pass_failed_and_aborted_upgrades_down_to_the_installed_program() {
         upgrade("0.3.1", "exit 1", "")?.failure(1)?;
         cluster.run("rollback --dry-run")?.success()?;
 
-        cluster.run("release remove v0.2.1")?.success()?;
+        cluster.run("release remove 0.2.1")?.success()?;
         cluster.until_shown("rollback --dry-run", "musterctl release import FILE")?;
         let file = cluster.operator.dir().join("0.2.1.release");
         cluster.ctl(&["release", "import", &file.display().to_string()])?.success()?;
