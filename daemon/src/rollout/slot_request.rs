@@ -11,8 +11,8 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::command::{SlotChange, StartRollout};
 use muster_state::feature_level::SLOT_HOLDS;
 use muster_state::rollout::{
-    Disruption, NodeProgress, Rollout, RolloutOptions, is_slot_kept_for_operator,
-    kubelet_obstacles, obstacles_of_holder,
+    Disruption, NodeProgress, Rollout, RolloutOptions, SettleTime, is_slot_kept_for_operator,
+    kubelet_obstacles, obstacles, obstacles_of_holder,
 };
 use muster_state::{AuditActor, ClusterState, Command};
 use muster_types::{DurationMillis, NodeId, UnixMillis};

@@ -178,10 +178,8 @@ impl ClusterState {
                 (revoke.by, AuditAction::RevokeToken, format!("token {}", revoke.token), true)
             }
             Command::PutOperator(put) => {
-                let action = match put.replaces {
-                    Some(_) => AuditAction::ChangeOperator,
-                    None => AuditAction::AddOperator,
-                };
+                let action =
+                    put.replaces.map_or(AuditAction::AddOperator, |_| AuditAction::ChangeOperator);
                 (put.by, action, describe(put), true)
             }
             Command::ConsentToReset(consent) => {

@@ -86,8 +86,7 @@ fn apply_config() -> ApplyConfig {
 
 /// Every command but [`Command::InstallAuthorities`], whose keys are random.
 fn commands() -> Vec<(&'static str, Command)> {
-    let generation = EtcdGeneration::FIRST;
-    let (node, member_id) = (id(4), etcd_id(44));
+    let (node, generation, member_id) = (id(4), EtcdGeneration::FIRST, etcd_id(44));
     let raise = RaiseFeatureLevel { level: FeatureLevel(2), by: by(ADMIN) };
     let founders =
         vec![FoundingMember { public_key: key(1), name: name(1), addresses: vec![address(1)] }];

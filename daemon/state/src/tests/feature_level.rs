@@ -108,7 +108,11 @@ fn a_control_plane_node_that_could_not_read_the_log_is_not_admitted() {
 
 #[test]
 fn a_command_above_the_level_is_refused_with_the_next_step() {
-    let state = TestReplica::founded(1).state;
+    let mut replica = TestReplica::founded(1);
+    let early = replica.state.check_feature_level(TWO).unwrap_err();
+    assert!(early.message.contains("until every founder has run; start node-1"), "{early}");
+    replica.done(Command::Report(MemberReport { feature_level: Some(ONE), ..report(1) }));
+    let state = replica.state;
     state.check_feature_level(ONE).unwrap();
     let refused = state.check_feature_level(TWO).unwrap_err();
     assert_eq!(refused.kind, RefusalKind::NotEnabled);
