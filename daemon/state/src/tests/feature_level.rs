@@ -111,7 +111,7 @@ fn a_command_above_the_level_is_refused_with_the_next_step() {
     let mut replica = TestReplica::founded(1);
     let early = replica.state.check_feature_level(TWO).unwrap_err();
     assert!(early.message.contains("until every founder has run; start node-1"), "{early}");
-    replica.done(Command::Report(MemberReport { feature_level: Some(ONE), ..report(1) }));
+    replica.done(Command::Report(crate::MemberReport { feature_level: Some(ONE), ..report(1) }));
     let state = replica.state;
     state.check_feature_level(ONE).unwrap();
     let refused = state.check_feature_level(TWO).unwrap_err();
