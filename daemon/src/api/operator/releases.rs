@@ -103,7 +103,7 @@ impl OperatorContext {
         request: wire::RemoveReleaseRequest,
     ) -> Result<wire::RemoveReleaseReply, Status> {
         let state = self.before_change().await?;
-        let of_version = |release: &&Release| release.has_version(&request.version);
+        let of_version = |release: &&Release| release.version.to_string() == request.version;
         let found: Vec<_> = state.releases().iter().filter(of_version).collect();
         if found.is_empty() {
             let known = state.releases().iter().map(|release| release.version.to_string());
