@@ -77,6 +77,10 @@ fn a_member_that_starts_with_other_data_serves_nothing() {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
+        // etcd takes the members to ask from its last Raft snapshot. A restore makes one, as do 10,000 writes.
+        let file = lab.dir().join("backup.db").display().to_string();
+        cluster.ctl(&["etcd", "snapshot", &file])?.success()?;
+        cluster.ctl(&["etcd", "restore", &file, "--yes"])?.success()?;
         cluster.etcd_put("key", VALUE)?;
         let address = cluster.node("cp-2").host.address();
         let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");

@@ -17,19 +17,26 @@ const REPLACEMENT: Duration = Duration::from_mins(20);
 #[test]
 fn a_member_of_a_large_etcd_is_replaced_while_the_others_serve() {
     exclusive_scenario("etcd-large", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&["cp-*"]))?;
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).expect(1).newer_etcd(&["cp-*"]))?;
         let backup = large_database(&cluster)?;
-        for name in cluster.names() {
-            cluster.start_with(&name, &cluster.config.clone(), &["--restore-etcd", &backup])?;
-        }
+        // One founder: a restore needs space for two copies.
+        cluster.start_with("cp-1", &cluster.config.clone(), &["--restore-etcd", &backup])?;
         cluster.until_healthy_within(REPLACEMENT)?;
         fs::remove_dir_all(backup)?;
+        ["cp-2", "cp-3"].into_iter().try_for_each(|name| cluster.start(name))?;
+        cluster.until_members("all nodes", |all| all["members"][2].is_object())?;
+        cluster.until_healthy_within(REPLACEMENT)?;
 
         cluster.kill("cp-3")?;
         let etcd = cluster.node("cp-3").host.dir().join("state/etcd");
-        fs::remove_dir_all(etcd.join("g0"))?;
+        // A slow learner may have lost its turn, and begun again.
+        let data = |generation: u32| etcd.join(format!("g{generation}"));
+        let generation =
+            (0..9).rfind(|generation| data(*generation).exists()).context("no data")?;
+        fs::remove_dir_all(data(generation))?;
         cluster.start("cp-3")?;
-        let database = etcd.join("g1/member/snap/db");
+        let database = data(generation + 1).join("member/snap/db");
         let votes = || cluster.members().is_ok_and(|all| all["members"][2]["etcd"] == "voter");
         until("the new member to vote", REPLACEMENT, || {
             match cluster.etcd_put("kept", "served") {
