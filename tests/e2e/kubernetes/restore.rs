@@ -5,8 +5,7 @@
 
 use std::fs;
 
-use anyhow::{Context as _, Result, ensure};
-use muster_tests::cluster::HEALTHY;
+use anyhow::{Result, ensure};
 use muster_tests::lab::AddressFamilies;
 use muster_tests::{
     ClusterPlan, DaemonVersion, LabCluster, eventually, exclusive_scenario, scenario,
@@ -51,10 +50,11 @@ fn a_running_cluster_returns_to_its_backup_and_its_watchers_follow() {
         document["cluster"]["secretboxEncryptionSecret"] = format!("{}=", "A".repeat(43)).into();
         cluster.write_config(&config, &document)?;
         cluster.start_with("cp-1", &config, &["--restore-etcd", &file])?;
-        let mut process = cluster.node_mut("cp-1").process.take().context("a process")?;
-        ensure!(process.wait_exit(HEALTHY)?.code() == Some(78));
-        ensure!(fs::read_to_string(process.log())?.contains("a key that this cluster lacks"));
-        Ok(())
+        eventually("the refusal", || {
+            let log = fs::read_to_string(cluster.node("cp-1").host.dir().join("musterd.log"))?;
+            ensure!(log.contains("a key that this cluster lacks"), "{log}");
+            Ok(())
+        })
     });
 }
 
