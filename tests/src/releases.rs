@@ -24,7 +24,8 @@ fn import_directory(cluster: &LabCluster, version: &str) -> Result<()> {
     let (release, key) = (path(&format!("{version}.release")), path("release.key"));
     let directory = path(version);
     let build = ["release", "build", &directory, &release, "--release-version", version];
-    let more = ["--feature-level", "5", "--upgrade-from", "0.0.1"];
+    let level = (muster_state::feature_level::SUPPORTED.0 + 1).to_string();
+    let more = ["--feature-level", &level, "--upgrade-from", "0.0.1"];
     cluster.ctl(&[&build[..], &more].concat())?.success()?;
     cluster.ctl(&["release", "sign", &release, "--key", &key])?.success()?;
     cluster.ctl(&["release", "import", &release])?.success()?;

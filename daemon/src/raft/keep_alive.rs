@@ -21,10 +21,6 @@ const INTERVAL: Duration = HEARTBEAT.saturating_add(Duration::from_millis(40));
 /// A leader whose disk needs longer for one write sends none, so that it is replaced.
 const MAX_DISK_STALL: Duration = Duration::from_secs(1);
 
-pub(super) fn is_keep_alive(append: &AppendEntriesRequest<TypeConfig>) -> bool {
-    append.prev_log_id.is_none() && append.entries.is_empty() && append.leader_commit.is_none()
-}
-
 impl RaftGroup {
     /// Sends keep-alives whenever this node leads other nodes. Returns when Raft has stopped.
     pub(super) async fn run_keep_alives(&self, network: &Network) {

@@ -29,11 +29,11 @@ use tracing::info;
 
 use super::acknowledgements::{ClockReading, SharedAcknowledgements};
 use super::codec::{SnapshotHeader, decode, encode};
-use super::keep_alive::is_keep_alive;
 use super::latency::GroupLatency;
 use super::quorum_watch::Leadership;
 use super::rollback::EntryContent;
 use super::timing::{BULK_BYTES, RPC_TIMEOUT, transfer_time};
+use super::types::is_keep_alive;
 use super::types::{LogReader, LogStore, RaftSnapshot, TypeConfig};
 use muster_storage::{DurableIndexWatch, SnapshotBody};
 

@@ -12,8 +12,8 @@ use tonic::Status;
 
 use super::codec::{SnapshotHeader, decode, encode};
 use super::group::RaftGroup;
-use super::keep_alive::is_keep_alive;
 use super::rollback::EntryContent;
+use super::types::is_keep_alive;
 use super::types::{RaftSnapshot, TypeConfig};
 
 impl RaftGroup {

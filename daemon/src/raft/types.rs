@@ -21,3 +21,8 @@ pub type LocalRaftMetrics = openraft::RaftMetrics<NodeId, openraft::EmptyNode>;
 
 /// A snapshot between openraft and the network.
 pub(crate) type RaftSnapshot = openraft::Snapshot<TypeConfig>;
+
+/// Returns true for an append that only renews the lease.
+pub(super) fn is_keep_alive(append: &openraft::raft::AppendEntriesRequest<TypeConfig>) -> bool {
+    append.prev_log_id.is_none() && append.entries.is_empty() && append.leader_commit.is_none()
+}

@@ -26,8 +26,7 @@ const DIGEST_LEN: usize = SHA256_OUTPUT_LEN;
 /// Time limit for the list of alarms, which etcd gives only with a majority.
 const ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Save etcd's data to FILE, from one member; `musterd --restore-etcd FILE` starts a new cluster
-/// with it
+/// Save etcd's data to FILE, from one member; `etcd restore FILE` returns the cluster to it
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl etcd snapshot backup.db\n  \

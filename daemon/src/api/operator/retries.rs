@@ -11,6 +11,7 @@ use muster_state::command::RequestId;
 use muster_state::feature_level::REQUEST_IDS;
 use muster_state::{Command, CommandOutcome, MAX_KEPT_REPLY, RequestResult};
 use muster_types::OperatorKey;
+use muster_types::error::chain;
 use muster_types::wire::{NODE_METADATA, NOT_BEGUN_METADATA, REQUEST_ID_METADATA};
 use prost::Message;
 use tokio::task::JoinHandle;
@@ -238,7 +239,7 @@ impl OperatorContext {
         let group = self.group.clone();
         tokio::runtime::Handle::current().spawn(async move {
             if let Err(error) = group.propose_once(id, Command::Barrier, reply).await {
-                debug!(%error, "cannot record the result of a call");
+                debug!(error = chain(&error), "cannot record the result of a call");
             }
         })
     }

@@ -32,6 +32,9 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two observations of one call.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The state in which a rollout starts, the upgrade that it aborts, and warnings.
+type StartContext = (Arc<ClusterState>, Option<LogIndex>, Vec<String>);
+
 impl OperatorContext {
     pub(super) async fn start_rollout(
         &self,
@@ -102,12 +105,12 @@ impl OperatorContext {
         Ok(wire::StartRolloutReply { warnings, ..reply })
     }
 
-    /// Checks that a rollout may start. Returns the state in which it does, the upgrade that it aborts, and warnings.
+    /// Checks that a rollout may start.
     fn state_at_start(
         &self,
         state: Arc<ClusterState>,
         start: &StartRollout,
-    ) -> Result<(Arc<ClusterState>, Option<LogIndex>, Vec<String>), CommandRefusal> {
+    ) -> Result<StartContext, CommandRefusal> {
         let mut warnings = Vec::new();
         if let Disruption::Rollback { release } = &start.disruption {
             warnings = state.rollback_warnings(release);

@@ -3,7 +3,7 @@
 use muster_types::NodeId;
 use muster_types::text::short_list;
 
-use super::{Disruption, NodeProgress, Rollout, RolloutDecision, RolloutObservation};
+use super::{Disruption, NodeProgress, Rollout, RolloutObservation};
 use crate::ClusterState;
 use crate::command::RolloutStep;
 
@@ -25,7 +25,7 @@ pub(super) fn halt(
     state: &ClusterState,
     rollout: &Rollout,
     observed: &RolloutObservation,
-) -> Option<RolloutDecision> {
+) -> Option<RolloutStep> {
     let (node, why) = observed.denied.iter().find(|(node, _)| {
         rollout.watched().any(|watched| watched == **node)
             || rollout.is_past_first_stage() && state.is_control_plane(node)
@@ -35,7 +35,7 @@ pub(super) fn halt(
          --retry-failed",
         state.name_or_id(node)
     );
-    Some(RolloutDecision::Propose(RolloutStep::Halt { reason }))
+    Some(RolloutStep::Halt { reason })
 }
 
 /// Returns a reason to wait if half of the upgraded nodes of a role are silent: they may be unable to fall back.

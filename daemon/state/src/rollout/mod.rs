@@ -19,6 +19,7 @@ pub(crate) mod samples;
 #[cfg(test)]
 mod simulation;
 mod slot;
+mod slot_operation;
 #[cfg(test)]
 mod slot_simulation;
 #[cfg(test)]
@@ -43,7 +44,8 @@ pub use gate::{
     DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
     kubelet_obstacles, obstacles, obstacles_of_holder,
 };
-pub use slot::{HOLD_TIMEOUT, HoldPhase, SlotClaim, SlotHold, SlotOperation};
+pub use slot::{HOLD_TIMEOUT, SlotClaim, SlotHold};
+pub use slot_operation::{HoldPhase, SlotOperation};
 pub use step::{IS_OFF, RolloutDecision, next_step};
 pub use window::{MaintenanceWindow, WindowError};
 

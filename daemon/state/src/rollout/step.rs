@@ -92,7 +92,7 @@ pub fn next_step(
         return RolloutDecision::Wait(waits);
     }
     if let Some(halt) = late_failure::halt(state, rollout, observed) {
-        return halt;
+        return RolloutDecision::Propose(halt);
     }
     if rollout.must_reencrypt() {
         return reencryption(state, observed);
