@@ -15,6 +15,7 @@ call() {
   PATH=$PWD/tests/drivers:$PATH timeout 60 "$script" "$@" >/dev/null 2>"$work/errors" || code=$?
   [[ ! -e $root/unexpected ]] || fail "unexpected call: $(<"$root/unexpected")"
   [[ $* == reboot || ! -e $root/run/reboot ]] || fail "$* rebooted"
+  ! compgen -G "$root/state/driver-output.*" >/dev/null || fail "$* left its output"
   return $code
 }
 passes() { call "$@" || fail "$* failed"; }
@@ -29,13 +30,22 @@ boots() {
 }
 rolls_back() { echo "$1" >"$root/next"; boots "$1"; }
 
+state_dir() { printf '%s\n' machine: "$1" >"$root/etc/muster/node.yaml"; }
+
 new_machine() {
   rm -rf "$root"
   mkdir -p "$root"/{run,state,etc/{flatcar,muster},usr/share/{oem,flatcar/oems/qemu}}
   echo ID=qemu >"$root/usr/share/oem/oem-release"
   echo podman >"$root/usr/share/flatcar/enabled-sysext.conf"
   printf '%s\n' '# comment' zfs -podman >"$root/etc/flatcar/enabled-sysext.conf"
-  [[ $script != */bottlerocket ]] || touch "$root/container"
+  # As it is installed: next to node.yaml.
+  install "$script" "$root/etc/muster"
+  script=$root/etc/muster/${script##*/}
+  if [[ $script == */bottlerocket ]]; then
+    mkdir -p "$root"/{var/lib,.bottlerocket/host-containers/muster/state}
+    touch "$root/container"
+    state_dir '  stateDir: "/.bottlerocket/host-containers/muster/state"'
+  fi
   echo 1.0.0 >"$root/booted"
   boots 1.0.0
 }
@@ -63,6 +73,14 @@ drivers() {
   passes apply 3.0.0; passes apply 1.0.0; boots 1.0.0; passes status 1.0.0
   case $script in
   */rpm-ostree) passes apply sha256:2.0.0; boots 2.0.0; passes status sha256:2.0.0 ;;
+  */bottlerocket)
+    # The state is in the container, whose files end with it.
+    for line in '  # stateDir: /.bottlerocket/host-containers/muster/state' '  stateDir: /state'; do
+      state_dir "$line"; fails prepare 2.0.0; fails apply 2.0.0; fails reboot
+      [[ ! -e $root/run/reboot ]] || fail 'a reboot erased the state'
+    done
+    state_dir ''; ln -s ../../.bottlerocket/host-containers/muster/state "$root/var/lib/muster"; passes reboot
+    ;;
   */bootc)
     # Both images have the same tag.
     for version in 2.0.0 3.0.0; do
@@ -102,11 +120,14 @@ broken() {
 for name in drivers/{bootc,rpm-ostree,flatcar,bottlerocket} greenboot/50-musterd.sh; do check "$name"; done
 broken drivers/bootc 's/ --download-only$//'
 broken drivers/bootc "s/query '.staged | tagged and.*' ||//"
+broken drivers/bootc 's/--wait --collect/--wait --pipe --collect/'
+broken drivers/rpm-ostree '/cat ".output.err"/d'
 broken drivers/rpm-ostree 's/ --download-only//'
 broken drivers/rpm-ostree 's/select(.booted)/./; s/join(" ")/" " + & + " "/'
 broken drivers/flatcar '/sha256sum/d'
 broken drivers/flatcar '/-reset_status/d'
 broken drivers/bottlerocket 's/^prepare) stage/&; act activate/'
+broken drivers/bottlerocket 's/apply | reboot) check_state/apply) check_state/'
 broken drivers/bottlerocket 's/apiclient reboot/systemctl reboot/'
 broken greenboot/50-musterd.sh 's/\*"pid=.id,"\*/*/'
 broken greenboot/50-musterd.sh 's/ || \[ ".current" != ".last" \]//'

@@ -89,8 +89,14 @@ for _ in {1..20}; do fails '404 NoSuchBucket\|that the bucket exists'; done
 configure backups/prod "$secret"; fails 'ends with a slash'
 store=http://127.0.0.1:1 configure backups/prod/ "$secret"; fails 'Failed to connect'
 configure backups/prod/ "$secret"
-before_curl "echo damage >>$work/snapshots/upload/cp-1-${snapshot##*/}.age"
-PATH=$work/bin:$PATH fails '400 XAmzContentSHA256Mismatch'
+before_curl "[ \$2 = --version ] || echo damage >>$work/snapshots/upload/cp-1-${snapshot##*/}.age"
+PATH=$work/bin:$PATH fails '400 XAmzContentSHA256Mismatch\|400 BadDigest'
+before_curl "[ \$2 != --version ] || exec echo curl 7.81.0"
+PATH=$work/bin:$PATH fails 'curl 7.81.0 cannot sign'
+# The store gets Content-MD5, and compares it.
+rm "$work/bin/curl"
+printf '#!/bin/sh\necho %032d\n' 0 | install /dev/stdin "$work/bin/md5sum"
+PATH=$work/bin:$PATH fails '400 BadDigest'
 [[ ! $(keys) ]] || fail "a failed upload stored $(keys)"
 
 # A call may be repeated.
@@ -98,6 +104,14 @@ passes; passes
 key=prod/cp-1-${snapshot##*/}.age
 [[ $(keys) == "$key" ]] || fail "the store has '$(keys)', expected $key"
 s3 "$store/backups/$key" | age --decrypt -i "$work/key" | cmp - "$snapshot"
+
+# A bucket whose objects cannot be deleted for a day.
+s3 -X PUT -H 'x-amz-bucket-object-lock-enabled: true' "$store/locked"
+rule='<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>'
+s3 -X PUT "$store/locked?object-lock=" \
+  --data "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>$rule</ObjectLockConfiguration>"
+configure locked/prod/ "$secret"; passes
+s3 --head "$store/locked/$key" | grep -i 'object-lock-mode: COMPLIANCE' >/dev/null || fail 'the object is not locked'
 
 # The search finds a secret among the arguments.
 # shellcheck disable=SC2016 # the hook expands it
