@@ -98,7 +98,7 @@ case $1 in
       mount --bind "/run/${parameter##*/}" "/proc/sys/$parameter"
     done
     mount --make-rshared /
-    exec catatonit -- "$@"
+    exec "$(PATH=/run/kubernetes:$PATH:/usr/libexec/catatonit command -v catatonit || echo catatonit)" -- "$@"
     ;;
   *) exec unshare --mount "$0" --outside "$@" ;;
 esac

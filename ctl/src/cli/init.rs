@@ -57,8 +57,9 @@ pub(crate) struct InitOptions {
     /// Fixed address of a node, for discovery and as an endpoint of the context; may be repeated
     #[arg(long = "static", value_name = "HOST[:PORT]", value_parser = crate::client::parse_endpoint)]
     fixed: Vec<String>,
-    /// Run Kubernetes, from the programs in this directory of every machine
-    #[arg(long, value_name = "DIR", value_parser = parse::path)]
+    /// Run Kubernetes, from the programs in this directory of every machine; without DIR, the bundled ones
+    #[arg(long, value_name = "DIR", value_parser = parse::path, num_args = 0..=1,
+        default_missing_value = muster_config::BUNDLED)]
     pub(crate) kubernetes: Option<PathBuf>,
     /// Do not discover nodes by multicast DNS
     #[arg(long)]

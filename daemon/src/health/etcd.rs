@@ -1,6 +1,7 @@
 //! The rules that read the answers of etcd's members. Pure.
 
 use muster_init::units::etcd::EtcdTuning;
+use muster_init::units::version_rules::etcd_warning;
 use muster_messages::operator as wire;
 use muster_messages::operator::unit::Phase;
 use muster_state::etcd::EtcdMemberPhase;
@@ -141,6 +142,15 @@ pub(super) fn mixed_versions(inputs: &HealthInputs) -> RuleOutcome {
     versions.sort_unstable();
     versions.dedup();
     found((versions.len() > 1).then(|| versions.join(" and ")))
+}
+
+pub(super) fn outdated_versions(inputs: &HealthInputs) -> RuleOutcome {
+    let members = inputs.etcd.iter().flatten();
+    let mut versions: Vec<_> = members.filter_map(|member| member.version.parse().ok()).collect();
+    versions.sort_unstable();
+    versions.dedup();
+    let has_kubernetes = inputs.state.kubernetes().is_some();
+    found(versions.into_iter().filter_map(|version| etcd_warning(version, has_kubernetes)))
 }
 
 pub(super) fn foreign_members(inputs: &HealthInputs) -> RuleOutcome {

@@ -22,6 +22,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use muster_config::KubernetesConfig;
 use muster_gossip::LivenessView;
+use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::WatchCache;
@@ -68,6 +69,8 @@ pub struct KubernetesController {
     pub file: KubernetesConfig,
     /// Directory of images and logs.
     pub state_dir: PathBuf,
+    /// Version of this node's etcd at its start; `None` on a worker.
+    pub etcd_version: Option<ProgramVersion>,
     pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
     pub liveness: watch::Receiver<LivenessView>,
     pub node_calls: Arc<NodeCalls>,
@@ -156,6 +159,7 @@ impl KubernetesController {
     fn inspect_host(&self) -> KubernetesHost {
         KubernetesHost::inspect(&self.file.binaries, &self.state_dir)
             .with_cri_socket(self.file.cri_socket.clone())
+            .with_etcd_version(self.etcd_version)
     }
 
     /// Starts the API endpoint and DNS in `tasks`. A node that has run Kubernetes does so first: its pods may still run.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_init::units::ProgramVersion;
+use muster_init::units::version_rules::{containerd_warning, etcd_warning};
 use muster_kubernetes::units::{RunningUnit, check_rollout, needs_stages};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
@@ -11,7 +12,7 @@ use muster_state::ClusterState;
 use muster_state::command::StartRollout;
 use muster_state::feature_level::UPGRADE_DRAINS;
 use muster_state::rollout::Disruption;
-use muster_types::kubernetes::{API_SERVER, KUBELET, UpgradeStage};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, UpgradeStage};
 use muster_types::text::counted;
 use muster_types::wire::NOT_ASKED;
 use tonic::Status;
@@ -66,6 +67,20 @@ pub(crate) fn complete_plan(
         warnings.extend(add_drains(state, plan, &nodes_to_drain(nodes, target)));
     }
     Ok(warnings)
+}
+
+/// Returns a warning for each version of containerd and etcd that is too old for the target, unless the release
+/// `brings` that binary.
+pub(crate) fn outdated_components(
+    (nodes, etcd): (&[wire::KubernetesNode], impl Iterator<Item = ProgramVersion>),
+    target: ProgramVersion,
+    brings: impl Fn(&str) -> bool,
+) -> BTreeSet<String> {
+    let units = running_units(nodes).into_iter();
+    let runtimes = units.filter(|unit| unit.name == CONTAINERD && !brings(CONTAINERD));
+    let runtimes = runtimes.filter_map(|unit| containerd_warning(unit.version, target));
+    let etcd = etcd.filter(|_| !brings("etcd")).filter_map(|version| etcd_warning(version, true));
+    runtimes.chain(etcd).collect()
 }
 
 pub(crate) fn running_units(nodes: &[wire::KubernetesNode]) -> Vec<RunningUnit<'_>> {
@@ -269,6 +284,20 @@ mod tests {
             rollback_version: after.to_owned(),
             ..wire::KubernetesNode::default()
         }
+    }
+
+    #[test]
+    fn a_plan_names_the_components_that_stay_too_old_for_its_kubernetes() {
+        let version = |text: &str| text.parse::<ProgramVersion>().unwrap();
+        let nodes = ["a", "b"].map(|name| node(name, CONTAINERD, "2.1.9", ""));
+        let count = |etcd, target, brought: &str| {
+            let running = (&nodes[..], [version(etcd)].into_iter());
+            outdated_components(running, version(target), |name| name == brought).len()
+        };
+        assert_eq!(count("3.5.30", "1.35.0", ""), 0);
+        assert_eq!(count("3.4.23", "1.36.0", ""), 2);
+        assert_eq!(count("3.4.23", "1.35.0", "etcd"), 0);
+        assert_eq!(count("3.5.30", "1.36.0", CONTAINERD), 0);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_files::{PRIVATE_MODE, replace_if_changed};
+use muster_init::units::ProgramVersion;
 use muster_types::kubernetes::{CONTAINERD, UpgradeStage};
 use rustix::thread::{CapabilitySet, capabilities};
 
@@ -50,6 +51,9 @@ pub(crate) const CNI_PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "
 /// Plugins of the built-in pod network.
 const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 
+/// Directories in which RPMs have catatonit.
+const CATATONIT_DIRS: [&str; 2] = ["/usr/libexec/catatonit", "/usr/libexec/podman"];
+
 /// This machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubernetesHost {
@@ -62,7 +66,9 @@ pub struct KubernetesHost {
     /// Socket of a container runtime that takes the place of Muster's containerd.
     pub(crate) cri_socket: Option<PathBuf>,
     /// Directory with the plugins of the built-in pod network.
-    pub(crate) cni_plugins: Option<&'static str>,
+    pub(crate) cni_plugins: Option<PathBuf>,
+    /// Version of this node's etcd; `None` on a worker.
+    pub(crate) etcd_version: Option<ProgramVersion>,
     /// systemd manages the cgroups.
     pub(crate) has_systemd: bool,
     /// Processes may lower their OOM score. Those in a container often may not.
@@ -76,15 +82,14 @@ pub struct KubernetesHost {
 impl KubernetesHost {
     /// Inspects this machine. Changes nothing.
     pub fn inspect(binaries: &Path, state_dir: &Path) -> Self {
-        let has_plugins =
-            |dir: &&str| CNI_PLUGINS.iter().all(|plugin| Path::new(dir).join(plugin).is_file());
         let resolved = "/run/systemd/resolve/resolv.conf";
         Self {
             binaries: binaries.to_owned(),
             release: RELEASE_DIR.into(),
             state_dir: state_dir.to_owned(),
             cri_socket: None,
-            cni_plugins: CNI_PLUGIN_DIRS.into_iter().find(has_plugins),
+            cni_plugins: find_cni_plugins(Some(binaries)),
+            etcd_version: None,
             // As in sd_booted(3).
             has_systemd: Path::new("/run/systemd/system").is_dir(),
             may_lower_oom_score: capabilities(None)
@@ -97,7 +102,16 @@ impl KubernetesHost {
     /// Makes kubelet use the runtime at this socket, if there is one.
     #[must_use]
     pub fn with_cri_socket(self, cri_socket: Option<PathBuf>) -> Self {
-        Self { cri_socket, ..self }
+        // Another runtime does not look in the directory of Kubernetes.
+        let cni_plugins =
+            if cri_socket.is_some() { find_cni_plugins(None) } else { self.cni_plugins };
+        Self { cri_socket, cni_plugins, ..self }
+    }
+
+    /// Adapts the API server to this version of etcd.
+    #[must_use]
+    pub fn with_etcd_version(self, etcd_version: Option<ProgramVersion>) -> Self {
+        Self { etcd_version, ..self }
     }
 
     /// Returns this machine with the programs that a unit runs at the present stage of an upgrade.
@@ -149,10 +163,18 @@ impl KubernetesHost {
     /// Returns the path of a program. That of a missing one is in the directory of Kubernetes.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
         let own = [self.release.as_path(), &self.binaries];
-        let directories = own.into_iter().chain(SYSTEM_PATH.split(':').map(Path::new));
+        let system = SYSTEM_PATH.split(':').chain(CATATONIT_DIRS);
+        let directories = own.into_iter().chain(system.map(Path::new));
         let found = directories.map(|dir| dir.join(name)).find(|path| path.is_file());
         found.unwrap_or_else(|| self.binaries.join(name))
     }
+}
+
+/// Returns the first directory with all plugins of the built-in pod network: `own`, or one of the host.
+fn find_cni_plugins(own: Option<&Path>) -> Option<PathBuf> {
+    let mut directories = own.into_iter().chain(CNI_PLUGIN_DIRS.map(Path::new));
+    let has_all = |dir: &&Path| CNI_PLUGINS.iter().all(|plugin| dir.join(plugin).is_file());
+    directories.find(has_all).map(Path::to_owned)
 }
 
 /// Creates a directory if it is missing, and sets its user, its group and its mode.

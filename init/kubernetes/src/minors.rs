@@ -37,6 +37,8 @@ pub(crate) const FAIL_CGROUP_V1_FIELD: KubernetesFeature = AddedIn(31);
 
 /// A list of the API server's anonymous paths, without a feature gate (KEP-4633).
 pub(crate) const ANONYMOUS_PATHS: KubernetesFeature = AddedIn(32);
+/// The API server's feature gate `WatchList` may be on by default (KEP-3157). In 1.33 it is off.
+pub(crate) const WATCH_LIST: KubernetesFeature = AddedIn(32);
 
 /// kube-proxy's mode nftables as a stable feature (KEP-3866).
 pub(crate) const NFTABLES_MODE: KubernetesFeature = AddedIn(33);

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use muster_init::facts::{self, AddressKind, is_container_interface};
+use muster_init::units::version_rules::containerd_warning;
 use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use muster_types::{Role, Subnet};
 use rustix::fs::{StatVfsMountFlags, statvfs};
@@ -64,6 +65,12 @@ pub async fn read_versions(host: &KubernetesHost, role: Role, network: &ClusterN
             unit.version(host).await.ok(); // `problems` reports a failure
         }
     }
+}
+
+/// Returns a warning if containerd is older than it recommends for this kubelet.
+pub async fn version_warning(host: &KubernetesHost) -> Option<String> {
+    let kubelet = units::version_in(host, Some(host.release.clone())).await.ok()?;
+    containerd_warning(units::containerd_version(host).await?, kubelet)
 }
 
 /// `controllers`: the text of `cgroup.controllers`, or with cgroup v1 of `/proc/self/cgroup`.
@@ -257,7 +264,7 @@ async fn program_problems(
     missing.retain(|name| *name != CONTAINERD);
     if !missing.is_empty() {
         found.push(format!(
-            "{} lacks {}: deploy/kubernetes/download.sh puts them there",
+            "{0} lacks {1}: install Muster's package, or run `musterctl components fetch {0}`",
             host.binaries.display(),
             missing.join(", ")
         ));
@@ -276,8 +283,14 @@ async fn program_problems(
     let (names, mut packages): (Vec<_>, Vec<_>) = tools.chain(plugins).copied().unzip();
     packages.dedup();
     if !names.is_empty() {
+        let are_bundled = host.runs(CONTAINERD) && names != ["iptables"];
+        let bundled = if are_bundled {
+            "; Muster's package and `musterctl components fetch` supply all but iptables"
+        } else {
+            ""
+        };
         found.push(format!(
-            "the machine lacks {} (Debian: apt install {})",
+            "the machine lacks {} (Debian: apt install {}){bundled}",
             names.join(", "),
             packages.join(" ")
         ));

@@ -3,6 +3,7 @@
 
 pub mod etcd;
 mod version;
+pub mod version_rules;
 
 use std::fmt;
 

@@ -63,9 +63,9 @@ async fn a_replaced_program_is_inspected_before_the_next_start() -> Result<()> {
     let waits =
         |s: &EtcdStatus| s.unit.problem.as_ref().is_some_and(|p| p.contains("program is not"));
     node.until("the program to be missed", waits).await?;
-    install("3.5.0")?;
+    install("3.5.3")?;
     let back = node.until_healthy().await?;
-    assert_eq!(back.version, "3.5.0".parse().ok());
+    assert_eq!(back.version, "3.5.3".parse().ok());
     assert_eq!(node.member()?.get(b"a").await?.as_deref(), Some(b"1".as_slice()));
     end_all(nodes).await
 }

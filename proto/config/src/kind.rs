@@ -166,6 +166,12 @@ pub(super) static PEER: Kind<HostPort> =
 pub(super) static PATH: Kind<PathBuf> =
     Kind::text(["absolute path", "absolute paths"], "^/", value::path);
 
+pub(super) static BINARIES: Kind<PathBuf> = Kind::text(
+    ["absolute path, or `bundled`", "absolute paths, or `bundled`"],
+    "^(/|bundled$)",
+    value::binaries,
+);
+
 /// A port that etcd does not use.
 pub(super) static PORT: Kind<u16> = Kind::integer(
     "port",

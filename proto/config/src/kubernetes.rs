@@ -18,7 +18,7 @@ use super::tree::{YamlNode, child_path};
 /// Kubernetes in `node.yaml`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubernetesConfig {
-    /// Directory of the programs.
+    /// Directory of the programs, or [`BUNDLED`](crate::BUNDLED).
     pub binaries: PathBuf,
     /// Socket of a container runtime that Muster does not run.
     pub cri_socket: Option<PathBuf>,

@@ -69,6 +69,7 @@ pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;
 pub use template::ConfigTemplate;
 pub use tree::invisible_cause;
+pub use value::BUNDLED;
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

@@ -97,6 +97,17 @@ pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
+/// The value of `machine.kubernetes.binaries` for `../lib/muster` from the installed `musterd`.
+pub const BUNDLED: &str = "bundled";
+
+/// A directory, or [`BUNDLED`].
+pub(super) fn binaries(text: &str) -> Result<PathBuf, String> {
+    if text == BUNDLED {
+        return Ok(text.into());
+    }
+    path(text).map_err(|why| format!("{why}, or `{BUNDLED}`"))
+}
+
 /// A port that is not one of etcd's.
 pub(super) fn port(text: &str) -> Result<u16, String> {
     let port: u16 = parse_digits(text).ok_or_else(|| format!("{} is not a port", quoted(text)))?;

@@ -13,7 +13,9 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
-use crate::rollout::kubernetes_upgrade::{check_all_asked, complete_plan, kubernetes_of_plan};
+use crate::rollout::kubernetes_upgrade::{
+    check_all_asked, complete_plan, kubernetes_of_plan, outdated_components,
+};
 use crate::rollout::orders::also_leaves;
 
 impl OperatorContext {
@@ -40,7 +42,16 @@ impl OperatorContext {
         if target.is_none() {
             Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
         }
-        complete_plan(state, plan, upgrade, &nodes)
+        let mut warnings = complete_plan(state, plan, upgrade, &nodes)?;
+        if let (Some(target), Disruption::Upgrade { release }) = (target, &plan.disruption) {
+            let stored = self.node_calls.releases.staged(release).await;
+            let brings = |name: &str| {
+                stored.as_ref().is_some_and(|stored| stored.manifest().component(name).is_some())
+            };
+            let etcd = state.members().filter_map(|member| member.etcd.as_ref()?.version.parse());
+            warnings.extend(outdated_components((&nodes, etcd), target, brings));
+        }
+        Ok(warnings)
     }
 
     /// Returns the names of the members that gossip has declared down.

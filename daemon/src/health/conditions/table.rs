@@ -297,6 +297,14 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: etcd::mixed_versions,
     },
     Condition {
+        id: "etcd-version",
+        name: "etcd's version is supported",
+        severity: Warning,
+        cost: Status,
+        next: "etcd status",
+        rule: etcd::outdated_versions,
+    },
+    Condition {
         id: "etcd-foreign-members",
         name: "etcd's members are control-plane nodes",
         severity: Warning,

@@ -22,10 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_init::logs::ProcessLog;
 use muster_init::units::UnitName;
+use muster_init::units::version_rules::containerd_warning;
 use muster_kubernetes::preflight;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_services::BoxStream;
 use muster_types::error::chain;
+use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
@@ -118,7 +120,12 @@ impl NodeCalls {
         }
         let specs = self.status.status.get(|node| node.kubernetes.specs.clone());
         let current = specs.map(|specs| Arc::clone(&specs.borrow()));
-        blocking(move || preflight::warnings(current.as_deref())).await.unwrap_or_default()
+        let found = blocking(move || preflight::warnings(current.as_deref())).await;
+        let outdated = self.status.status.get(|node| {
+            let version = |unit| *node.kubernetes.versions.get(&UnitName::new(unit))?;
+            containerd_warning(version(CONTAINERD)?, version(KUBELET)?)
+        });
+        found.unwrap_or_default().into_iter().chain(outdated).collect()
     }
 
     async fn describe_machine(

@@ -341,6 +341,7 @@ impl MemberRuntime {
             cluster,
             file,
             state_dir: StateDir::kubernetes_in(self.prepared.state.path()),
+            etcd_version: self.prepared.etcd.as_ref().map(|etcd| etcd.version),
             config: member_tasks.config.subscribe(),
             liveness: gossip.liveness(),
             node_calls: Arc::clone(&self.node_calls),

@@ -2,6 +2,7 @@
 //! changed. A problem found here gives one clear error and exit code 78. Starts nothing.
 
 mod addresses;
+mod components;
 mod config_file;
 pub mod identity;
 mod mounts;
@@ -19,6 +20,7 @@ use muster_config::{KubernetesConfig, NodeConfig};
 use muster_init::facts;
 use muster_init::units::etcd;
 use muster_init::units::etcd::dir::EtcdDir;
+use muster_init::units::version_rules::etcd_warning;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
 use muster_pki::authority::ImportError;
@@ -147,7 +149,8 @@ pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
         NameChoice::Keep(name, ignored) => (name, Some(ignored)),
         NameChoice::Wait(condition) => return Err(StartupBlocker::Awaited(condition)),
     };
-    let Configured { config, token, role_origin } = file.effective(&name)?;
+    let Configured { mut config, token, role_origin } = file.effective(&name)?;
+    components::resolve(&mut config, &state_dir);
     if let Some(membership) = &membership {
         check_membership(membership, &state_dir, &config, &role_origin)?;
     } else {
@@ -309,7 +312,10 @@ impl CheckedStartup {
         if self.config.role == Role::ControlPlane {
             problems.extend(
                 match find_etcd(&self.config, &self.state_dir, self.membership.is_some()) {
-                    Ok(found) => version_problem(&found, &self.state_dir).map(FatalError::Machine),
+                    Ok(found) => {
+                        self.log_etcd_warnings(&found);
+                        version_problem(&found, &self.state_dir).map(FatalError::Machine)
+                    }
                     Err(refusal) => Some(refusal.into_fatal()),
                 },
             );
@@ -326,6 +332,21 @@ impl CheckedStartup {
         }
         // A single problem keeps its exit code.
         problems.pop().map_or(Ok(()), Err)
+    }
+
+    /// Logs an outdated etcd, and a missing tool for restores. Neither keeps a node from running.
+    fn log_etcd_warnings(&self, found: &etcd::InstalledEtcdProgram) {
+        if let Some(problem) = etcd_warning(found.version, self.config.kubernetes.is_some()) {
+            warn!(problem, "etcd is outdated");
+        }
+        if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build()
+            && let Err(error) = runtime.block_on(etcd::restore::find_tool(found))
+        {
+            warn!(
+                error = muster_types::error::chain(&error),
+                "this node cannot restore a snapshot of etcd"
+            );
+        }
     }
 
     /// Returns the ports of this node and of its etcd that cannot be bound.
@@ -364,6 +385,9 @@ impl CheckedStartup {
         ));
         let address = self.addresses.first.local;
         problems.extend(runtime.block_on(preflight::lesser_problems(&host, network, address)));
+        if let Some(problem) = runtime.block_on(preflight::version_warning(&host)) {
+            warn!(problem, "containerd is outdated");
+        }
         if StateDir::check_not_in_use(&self.state_dir).is_ok() {
             problems.extend(preflight::port_problems(self.config.role, network));
             problems.extend(muster_kubernetes::dns::port_problem(network));
@@ -427,8 +451,9 @@ impl CheckedStartup {
 fn version_problem(etcd: &etcd::InstalledEtcdProgram, state_dir: &Path) -> Option<String> {
     let dir = EtcdDir::new(StateDir::etcd_in(state_dir));
     // The unit reports a damaged record.
-    let last = dir.newest_record().ok().flatten()?;
-    let checked = etcd::check_version(etcd.version, last.version, last.agreed_version);
+    let record = dir.newest_record().ok()?;
+    let (last, agreed) = record.map_or((None, None), |last| (last.version, last.agreed_version));
+    let checked = etcd::check_version(etcd.version, last, agreed);
     checked.err().map(|error| format!("{}: {error}", etcd.path.display()))
 }
 

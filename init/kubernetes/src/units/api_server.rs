@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use muster_init::units::version_rules::etcd_reports_progress;
 use muster_init::units::{UnitName, etcd};
 use muster_types::ETCD_CLIENT_PORT;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
@@ -79,6 +80,7 @@ fn render(unit: &mut Renderer<'_>) {
         unit.flag("shutdown-send-retry-after", true);
     }
     render_storage(unit);
+    render_watch_list(unit);
     render_audit(unit);
 }
 
@@ -118,6 +120,22 @@ fn render_storage(unit: &mut Renderer<'_>) {
         "resources": [{"resources": ["secrets"], "providers": [{"secretbox": {"keys": keys}}, {"identity": {}}]}],
     });
     unit.file(&["encryption-provider-config"], "encryption.json", config);
+}
+
+/// Turns streamed lists off for an etcd that cannot serve them, unless the operator has set the gate. With them, a watch
+/// without a resource version fails (Kubernetes issue 134343).
+fn render_watch_list(unit: &mut Renderer<'_>) {
+    if !unit.has(minors::WATCH_LIST) || unit.host.etcd_version.is_none_or(etcd_reports_progress) {
+        return;
+    }
+    let given = unit.spec.flags.get(API_SERVER).and_then(|flags| flags.get("feature-gates"));
+    let given = given.map_or("", String::as_str);
+    let mut names = given.split(',').filter_map(|gate| gate.split_once('=')?.0.rsplit(':').next());
+    if !names.any(|name| name.trim() == "WatchList") {
+        // The API server rejects a mix of gates with and without this prefix.
+        let prefix = if given.contains("kube:") { "kube:" } else { "" };
+        unit.flag("feature-gates", format!("{prefix}WatchList=false"));
+    }
 }
 
 /// Records changes and reads of secrets, without their content, in at most 220 MB.

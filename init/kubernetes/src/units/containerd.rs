@@ -27,12 +27,13 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
 fn render(unit: &mut Renderer<'_>) {
     let KubernetesHost { state_dir, cni_plugins, has_systemd, may_lower_oom_score, .. } = unit.host;
     // Other pod networks install themselves in the usual directories.
-    let (plugins, networks) = match cni_plugins.filter(|_| unit.spec.network.has_bridge) {
-        Some(plugins) => (plugins, CNI_CONFIG_DIR),
-        None => (CNI_PLUGIN_DIRS[0], USUAL_CNI_CONFIG_DIR),
+    let (plugins, networks) = match cni_plugins.as_ref().filter(|_| unit.spec.network.has_bridge) {
+        Some(plugins) => (plugins.to_string_lossy(), CNI_CONFIG_DIR),
+        None => (CNI_PLUGIN_DIRS[0].into(), USUAL_CNI_CONFIG_DIR),
     };
     // A string of JSON is one of TOML.
     let root = json!(state_dir.join(CONTAINERD).to_string_lossy());
+    let plugins = json!(plugins);
     let restricts_oom_score = !may_lower_oom_score;
     let config = format!(
         r#"version = 2
@@ -45,7 +46,7 @@ address = "{CONTAINERD_SOCKET}"
 sandbox_image = "{SANDBOX_IMAGE}"
 restrict_oom_score_adj = {restricts_oom_score}
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "{plugins}"
+bin_dir = {plugins}
 conf_dir = "{networks}"
 [plugins."io.containerd.grpc.v1.cri".registry]
 config_path = "{REGISTRY_CONFIG_DIR}"

@@ -25,6 +25,10 @@ pub(super) const CIPHER_SUITES: [&str; 3] = [
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
 ];
 
+/// Lists to which an operator's value is appended. Another plugin must not turn `NodeRestriction` off, for example.
+const EXTENDED_FLAGS: [&str; 3] =
+    ["enable-admission-plugins", "feature-gates", "register-with-taints"];
+
 /// The user that owns no file.
 const UNPRIVILEGED_USER: u32 = 65_534;
 
@@ -171,10 +175,7 @@ impl UnitDefinition {
         (self.render)(&mut renderer);
         for (name, value) in spec.flags.get(self.name.as_str()).into_iter().flatten() {
             match renderer.flags.get(name) {
-                // Another plugin must not turn NodeRestriction off, and another taint must not replace Muster's.
-                Some(own)
-                    if name == "enable-admission-plugins" || name == "register-with-taints" =>
-                {
+                Some(own) if EXTENDED_FLAGS.contains(&name.as_str()) => {
                     let both = format!("{own},{value}");
                     renderer.flag(name, both.trim_end_matches(','));
                 }

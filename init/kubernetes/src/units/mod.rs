@@ -62,6 +62,12 @@ pub async fn version_in(
     kubelet::UNIT.version(&KubernetesHost { release, ..host.clone() }).await
 }
 
+/// Returns the version of the containerd that Muster would run.
+pub(crate) async fn containerd_version(host: &KubernetesHost) -> Option<ProgramVersion> {
+    let unit = Some(&containerd::UNIT).filter(|unit| host.runs(unit.name.as_str()))?;
+    unit.version(host).await.ok()
+}
+
 /// Returns true if the installed programs are not older than those that the units would run. An administrator
 /// has installed them, so a newer minor version counts too.
 pub async fn is_installed_up_to_date(host: &KubernetesHost) -> bool {

@@ -16,12 +16,17 @@ use crate::spec::{KeyFile, NodeSpec};
 
 /// Returns every flag and every line of a file, of all units.
 fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
+    rendered_for_etcd(spec, minor, "3.5.30")
+}
+
+fn rendered_for_etcd(spec: &NodeSpec, minor: u32, etcd: &str) -> Vec<String> {
     let host = KubernetesHost {
         release: "/nowhere".into(),
         binaries: "/opt/kubernetes".into(),
         state_dir: "/var/lib/muster/kubernetes".into(),
         cri_socket: None,
-        cni_plugins: Some("/usr/lib/cni"),
+        cni_plugins: Some("/usr/lib/cni".into()),
+        etcd_version: etcd.parse().ok(),
         has_systemd: true,
         may_lower_oom_score: true,
         has_nftables: true,
@@ -145,6 +150,26 @@ fn a_node_that_is_to_be_tainted_registers_with_a_taint() {
     assert!(rendered(&spec, 34).iter().any(|line| line == own));
     spec.flags.insert(KUBELET, [("register-with-taints".into(), "gpu=:NoExecute".into())].into());
     assert!(rendered(&spec, 34).contains(&format!("{own},gpu=:NoExecute")));
+}
+
+#[test]
+fn an_old_etcd_turns_streamed_lists_off_unless_the_operator_decides() {
+    for (minor, etcd, given, expected) in [
+        (34, "3.4.23", None, Some("WatchList=false")),
+        (34, "3.4.31", None, None),
+        (26, "3.4.23", None, None),
+        (34, "3.5.12", Some("WatchListClient=true"), Some("WatchList=false,WatchListClient=true")),
+        (34, "3.4.23", Some("kube:A=true"), Some("kube:WatchList=false,kube:A=true")),
+        (34, "3.4.23", Some("A=true, WatchList=true"), Some("A=true, WatchList=true")),
+    ] {
+        let mut spec = NodeSpec::example();
+        let given = given.map(|gates| ("feature-gates".to_owned(), gates.to_owned()));
+        spec.flags.insert(API_SERVER, given.into_iter().collect());
+        let lines = rendered_for_etcd(&spec, minor, etcd);
+        let gates =
+            lines.iter().find_map(|line| line.strip_prefix("kube-apiserver --feature-gates="));
+        assert_eq!(gates, expected, "1.{minor} {etcd}");
+    }
 }
 
 #[test]

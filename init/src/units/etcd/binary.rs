@@ -70,8 +70,8 @@ pub struct InstalledEtcdProgram {
 #[derive(Debug, thiserror::Error)]
 pub enum LocateError {
     #[error(
-        "no {program} on PATH: install it (Debian: apt install {package}) or set \
-         machine.etcd.binary"
+        "no {program} on PATH: install Muster's package, run `musterctl components fetch`, install \
+         the host's (Debian: apt install {package}), or set machine.etcd.binary"
     )]
     Missing { program: &'static str, package: &'static str },
     #[error("{} is not an executable file (machine.etcd.binary)", path.display())]
@@ -144,6 +144,11 @@ pub fn locate_blocking(
     // Starting a process needs a runtime.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(failed)?.block_on(locate(tool, given))
+}
+
+/// Returns the path of the host's program. Does not run it.
+pub fn on_path(tool: EtcdProgram) -> Option<PathBuf> {
+    search(tool, env::var_os("PATH").as_deref()).ok()
 }
 
 fn search(tool: EtcdProgram, path: Option<&OsStr>) -> Result<PathBuf, LocateError> {

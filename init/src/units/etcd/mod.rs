@@ -20,7 +20,9 @@ mod task;
 mod upgrade;
 mod wal;
 
-pub use binary::{EtcdProgram, InstalledEtcdProgram, LocateError, locate, locate_blocking};
+pub use binary::{
+    EtcdProgram, InstalledEtcdProgram, LocateError, locate, locate_blocking, on_path,
+};
 pub use credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 pub use handle::{EtcdUnit, EtcdUnitError};
 pub use peer_relay::{EtcdPeerRoute, EtcdPeerRoutes, HistoryChecks};

@@ -171,16 +171,25 @@ fn restored_digest(dir: &EtcdDir, spec: &EtcdSpec) -> Result<Option<SnapshotDige
 }
 
 /// Finds a restore tool: next to the etcd binary, else in the usual directories.
-async fn find_tool(etcd: &InstalledEtcdProgram) -> Result<InstalledEtcdProgram, LocateError> {
+pub async fn find_tool(etcd: &InstalledEtcdProgram) -> Result<InstalledEtcdProgram, LocateError> {
+    // Since 3.6 `etcdctl` has no `snapshot restore`.
+    let restores = |tool, found: &InstalledEtcdProgram| {
+        tool == EtcdProgram::Etcdutl || (found.version.major, found.version.minor) < (3, 6)
+    };
     for tool in [EtcdProgram::Etcdutl, EtcdProgram::Etcdctl] {
         let adjacent = etcd.path.with_file_name(tool.program());
-        if let Ok(found) = locate(tool, Some(&adjacent)).await {
+        if let Ok(found) = locate(tool, Some(&adjacent)).await
+            && restores(tool, &found)
+        {
             return Ok(found);
         }
     }
     match locate(EtcdProgram::Etcdutl, None).await {
         Ok(found) => Ok(found),
-        Err(_) => locate(EtcdProgram::Etcdctl, None).await,
+        Err(missing) => match locate(EtcdProgram::Etcdctl, None).await {
+            Ok(found) if !restores(EtcdProgram::Etcdctl, &found) => Err(missing),
+            found => found,
+        },
     }
 }
 

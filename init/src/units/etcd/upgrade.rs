@@ -5,6 +5,7 @@
 //! ("Upgrading etcd" in its documentation.)
 
 use crate::units::ProgramVersion;
+use crate::units::version_rules::{etcd_before_next_minor, etcd_corrupts_data};
 
 /// Reason why a version of etcd must not run on this data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -19,6 +20,12 @@ pub enum VersionError {
         agreed.major, agreed.minor
     )]
     TooOld { found: ProgramVersion, agreed: ProgramVersion },
+    #[error(
+        "etcd {found} cannot follow {from}: install etcd {needed} or a later patch version on all members first"
+    )]
+    NeedsPatch { found: ProgramVersion, from: ProgramVersion, needed: ProgramVersion },
+    #[error("etcd {found} can corrupt its data: install a later patch version")]
+    Corrupts { found: ProgramVersion },
 }
 
 /// Checks that `found` may run on data on which `last` ran, in a cluster whose members have all had
@@ -32,9 +39,17 @@ pub fn check_version(
     if let Some(agreed) = agreed.filter(|agreed| minor(found) < minor(*agreed)) {
         return Err(VersionError::TooOld { found, agreed });
     }
-    let oldest = last.into_iter().chain(agreed).min();
-    match oldest.filter(|from| minor(found) > (from.major, from.minor + 1)) {
-        Some(from) => Err(VersionError::Skips { found, from }),
+    // A member keeps what it has run: a refusal would only cost the quorum. `health` warns.
+    if etcd_corrupts_data(found) && last != Some(found) {
+        return Err(VersionError::Corrupts { found });
+    }
+    let Some(from) = last.into_iter().chain(agreed).min() else { return Ok(()) };
+    if minor(found) > (from.major, from.minor + 1) {
+        return Err(VersionError::Skips { found, from });
+    }
+    let is_upgrade = minor(found) > minor(last.unwrap_or(from));
+    match etcd_before_next_minor(from).filter(|_| is_upgrade) {
+        Some(needed) => Err(VersionError::NeedsPatch { found, from, needed }),
         None => Ok(()),
     }
 }
@@ -55,7 +70,11 @@ mod tests {
             ("3.6.1", "", ""),
             ("3.4.30", "3.4.23", "3.4.23"),
             ("3.4.23", "3.4.30", "3.4.30"),
-            ("3.5.0", "3.4.23", "3.4.23"),
+            ("3.5.3", "3.4.23", "3.4.23"),
+            ("3.6.0", "3.5.32", "3.5.32"),
+            // It has run here before.
+            ("3.5.1", "3.5.1", "3.5.1"),
+            ("3.6.1", "3.6.0", "3.5.16"),
             // Back, while another member still has the older one.
             ("3.4.23", "3.5.16", "3.4.23"),
         ] {
@@ -69,6 +88,11 @@ mod tests {
             ("3.6.0", "", "3.4.23", "install etcd 3.5 on all"),
             ("3.4.23", "3.5.16", "3.5.16", "install etcd 3.5 or newer"),
             ("3.4.23", "", "3.5.16", "install etcd 3.5 or newer"),
+            ("3.6.5", "3.5.32", "3.5.30", "install etcd 3.5.32 or a later"),
+            ("3.6.5", "", "3.5.30", "install etcd 3.5.32 or a later"),
+            ("3.7.0", "3.6.10", "3.6.10", "install etcd 3.6.11 or a later"),
+            ("3.5.2", "3.4.23", "3.4.23", "can corrupt"),
+            ("3.5.0", "", "", "can corrupt"),
         ] {
             let refused = check(found, last, agreed).unwrap_err();
             assert!(refused.contains(advice), "{found} {last} {agreed}: {refused}");

@@ -13,10 +13,14 @@ use muster_types::Subnet;
 
 table! {
     BINARIES: Option<PathBuf> =
-        Field::optional("machine.kubernetes.binaries", &kind::PATH, "no Kubernetes")
+        Field::optional("machine.kubernetes.binaries", &kind::BINARIES, "no Kubernetes")
         .patchable(Always)
         .disturbs(ChangeImpact::Restart(Musterd))
         .doc("Runs Kubernetes from the programs in this directory.")
+        .note(
+            "`bundled` is `../lib/muster` from the installed `musterd`. etcd, containerd, runc, catatonit and the \
+             CNI plugins come from the directory too, if it has them.",
+        )
         .example("/opt/kubernetes");
 
     CRI_SOCKET: Option<PathBuf> =

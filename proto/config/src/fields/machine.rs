@@ -91,6 +91,7 @@ table! {
         .patchable(Always)
         .disturbs(ChangeImpact::Restart(Etcd))
         .doc("etcd 3.4 or newer, for control-plane nodes.")
+        .note("Without it, an etcd in `machine.kubernetes.binaries` comes before that on PATH, and the bundled one after it.")
         .example("/usr/bin/etcd");
 
     AUDIT_FILE: Option<PathBuf> =
