@@ -6,6 +6,7 @@
 mod cli;
 mod client;
 mod clock;
+mod components;
 mod context;
 mod files;
 mod local;

@@ -8,6 +8,7 @@ mod audit;
 mod candidates;
 mod cluster;
 mod completion;
+mod components;
 mod conditions;
 mod config;
 mod confirm;
@@ -59,6 +60,7 @@ use self::args::Global;
 use self::audit::Audit;
 use self::cluster::ClusterCommand;
 use self::completion::Completion;
+use self::components::ComponentsCommand;
 use self::config::{Apply, ConfigCommand, Explain};
 use self::context::ContextCommand;
 use self::debug::{BoundedOutputBuffer, CapturedOutput, DebugCommand};
@@ -185,6 +187,8 @@ enum Command {
     Rollout(RolloutCommand),
     #[command(subcommand)]
     Release(ReleaseCommand),
+    #[command(subcommand)]
+    Components(ComponentsCommand),
     Debug(DebugCommand),
     Upgrade(Upgrade),
     #[command(subcommand)]
@@ -247,6 +251,7 @@ impl Command {
             | Self::Operator(_)
             | Self::Audit(_)
             | Self::Release(_)
+            | Self::Components(_)
             | Self::Debug(_)
             | Self::Rollout(_)
             | Self::Cluster(_)
@@ -344,6 +349,7 @@ async fn execute(
         Command::Audit(audit) => audit.run(&mut api()?, out).await,
         Command::Etcd(etcd) => etcd.run(&mut api()?, global.timeout, out).await,
         Command::Release(release) => release.run(api, out).await,
+        Command::Components(components) => components.run(out),
         Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
         Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,
         Command::Restart(restart) => restart.run(&mut api()?, out).await,

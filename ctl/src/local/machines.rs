@@ -97,7 +97,7 @@ impl LocalMachinesRecord {
         let programs = self.programs.display();
         match fs::metadata(&self.programs).ok().filter(fs::Metadata::is_dir) {
             None => problems.push(format!(
-                "{programs} is no directory: deploy/kubernetes/download.sh creates it"
+                "{programs} is no directory: `musterctl components fetch {programs}` creates it"
             )),
             Some(found) if found.permissions().mode() & 0o001 == 0 => problems.push(format!(
                 "the users of the control plane cannot enter {programs}: chmod -R a+rX {programs}"

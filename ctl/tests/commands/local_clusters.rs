@@ -176,7 +176,7 @@ fn create_with_kubernetes_lists_what_is_missing_and_creates_nothing() {
     let error = create("k8s", "/var/lib/muster-test");
     for problem in [
         "lacks nsenter (Debian: apt install util-linux)",
-        "k8s is no directory: deploy/kubernetes/download.sh",
+        "k8s is no directory: `musterctl components fetch ",
         "each node has its own /var/lib",
     ] {
         assert!(error.contains(problem), "{error}");

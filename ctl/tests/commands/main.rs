@@ -6,6 +6,7 @@
 mod bundle;
 mod calls;
 mod completion;
+mod components;
 mod connections;
 mod contexts;
 mod local_clusters;

@@ -1,0 +1,134 @@
+//! `components`: the binaries of other projects that a node runs. Needs no cluster.
+
+use std::env;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use muster_release::Architecture;
+use muster_types::text::{quoted, sanitize};
+use serde::Serialize;
+
+use super::failure::{CommandError, CommandFailure, ExitCode};
+use super::parse;
+use crate::components::list::{self, BUNDLED_LIST, Component};
+use crate::components::{self, ComponentError, FetchedComponent};
+use crate::files;
+use crate::output::{Printer, Render, table};
+
+/// Bytes of a list. The bundled one has 6 KiB.
+const MAX_LIST: usize = 1 << 20;
+
+/// Get etcd, containerd, runc, the CNI plugins and Kubernetes
+#[derive(Debug, Subcommand)]
+pub(crate) enum ComponentsCommand {
+    Fetch(Fetch),
+}
+
+/// Download the bundled components into a directory, and verify their checksums
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl components fetch\n  \
+    musterctl components fetch /opt/kubernetes --from upstream.yaml\n  \
+    musterctl components fetch --only etcd,etcdutl")]
+pub(crate) struct Fetch {
+    /// Directory to fill [default: ../lib/muster from musterctl]
+    #[arg(value_name = "DIR", value_parser = parse::path)]
+    directory: Option<PathBuf>,
+    /// `x86_64` or `aarch64` [default: this machine's]
+    #[arg(long, value_name = "NAME")]
+    architecture: Option<Architecture>,
+    /// List of components whose binaries replace the bundled ones
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    from: Option<PathBuf>,
+    /// Fetch only these binaries; kubeadm is fetched only if it is named here
+    #[arg(long, value_name = "BINARY,…", value_delimiter = ',')]
+    only: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("cannot use the list {}: {}", .0.display(), sanitize(.1))]
+    List(PathBuf, String),
+    #[error("no component has the binary {}\ntry: the command without --only, which lists them", quoted(.0))]
+    UnknownBinary(String),
+    #[error("no components are bundled for this machine\ntry: --architecture x86_64, or aarch64")]
+    NoArchitecture,
+    #[error("the default directory is only for this machine's binaries\ntry: name a directory")]
+    NoDirectory,
+    #[error("there is no directory for downloads\ntry: set HOME or XDG_CACHE_HOME")]
+    NoCache,
+}
+
+impl CommandError for FetchError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::List(..) | Self::NoCache => ExitCode::Config,
+            Self::UnknownBinary(_) | Self::NoArchitecture | Self::NoDirectory => ExitCode::Usage,
+        }
+    }
+}
+
+impl CommandError for ComponentError {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
+impl ComponentsCommand {
+    pub(crate) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+        let Self::Fetch(fetch) = self;
+        let own = Architecture::of_this_build();
+        let architecture = fetch.architecture.or(own).ok_or(FetchError::NoArchitecture)?;
+        let wanted = fetch.components(architecture)?;
+        let default = || components::bundled_directory().filter(|_| own == Some(architecture));
+        let directory = fetch.directory.or_else(default).ok_or(FetchError::NoDirectory)?;
+        let cache = cache_directory().ok_or(FetchError::NoCache)?;
+        let report = &mut |line: &str| out.note(line);
+        let components = components::fetch((wanted, architecture), (&directory, &cache), report)?;
+        Ok(out.show(&Fetched { directory, architecture, components })?)
+    }
+}
+
+impl Fetch {
+    fn components(&self, architecture: Architecture) -> Result<Vec<Component>, CommandFailure> {
+        let parse = |text: &str| list::parse(text, architecture, &self.only);
+        let mut all = parse(BUNDLED_LIST).expect("a test parses the bundled list");
+        if let Some(path) = &self.from {
+            let substitutes = parse(&files::read(path, MAX_LIST)?);
+            all = list::substitute(
+                all,
+                substitutes.map_err(|why| FetchError::List(path.clone(), why))?,
+            );
+        }
+        match self.only.iter().find(|name| !list::supplies(&all, name)) {
+            Some(name) => Err(FetchError::UnknownBinary(name.clone()).into()),
+            None => Ok(all),
+        }
+    }
+}
+
+fn cache_directory() -> Option<PathBuf> {
+    let absolute = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
+    Some(cache.join("muster/components"))
+}
+
+#[derive(Debug, Serialize)]
+struct Fetched {
+    directory: PathBuf,
+    architecture: Architecture,
+    components: Vec<FetchedComponent>,
+}
+
+impl Render for Fetched {
+    fn text(&self) -> String {
+        let rows = self.components.iter().map(|one| {
+            let files: Vec<_> = one.files.iter().map(String::as_str).collect();
+            [one.name.to_string(), one.version.clone(), one.license.clone(), files.join(" ")]
+        });
+        table(["COMPONENT", "VERSION", "LICENSE", "FILES"], rows)
+    }
+
+    fn prose(&self) -> String {
+        format!("The components are in {}.", self.directory.display())
+    }
+}
