@@ -84,14 +84,24 @@ prepare_shells() { deploy/prerequisites.sh zsh fish; }
 
 prepare_scanners() { deploy/prerequisites.sh nmap ngtcp2-client; }
 
-prepare_newer_etcd() { unpack_packages trixie target/etcd-3.5 etcd-server etcd-client; }
+prepare_newer_etcd() { deploy/components.sh target/etcd-3.5 --only etcd,etcdutl,etcdctl; }
 
 prepare_python_client() {
   deploy/prerequisites.sh python3-venv
   tests/python-client.sh
 }
 
-prepare_kubernetes() { deploy/kubernetes/prepare.sh; }
+# Some tests run the host's container runtime or pod network.
+prepare_host_runtime() {
+  deploy/prerequisites.sh containernetworking-plugins catatonit
+  # Debian's would replace the one of Docker's own packages.
+  command -v containerd >/dev/null || deploy/prerequisites.sh containerd
+}
+
+prepare_kubernetes() {
+  prepare_host_runtime
+  deploy/kubernetes/prepare.sh
+}
 
 prepare_kubernetes_clients() { deploy/prerequisites.sh bind9-dnsutils docker-registry; }
 

@@ -25,7 +25,7 @@ installs() {
 
 ! grep -Ev '^(#.*|1\.[0-9]+\.[0-9]+ (amd64|arm64) [0-9a-f]{128})$' $pins || fail "$pins has a malformed line"
 # The version of the demo, and every minor that Muster supports.
-for version in "$(grep -Po '^version=\K\S+' deploy/kubernetes/prepare.sh) " 1.{20..37}.'[0-9]* '; do
+for version in "$(grep -A1 -x -- '- name: kubernetes-server' deploy/components.yaml | grep -Po 'version: \K.*') " 1.{20..37}.'[0-9]* '; do
   { grep -q "^${version}amd64" $pins && grep -q "^${version}arm64" $pins; } || fail "${version}is not pinned"
 done
 

@@ -3,7 +3,7 @@
 #
 #   tests/kubernetes-versions.sh oldest     Kubernetes 1.20; its upgrade is to a relabelled copy
 #   tests/kubernetes-versions.sh debian     Kubernetes 1.20.2, built from Debian's source package
-#   tests/kubernetes-versions.sh newest     the usual version, with containerd 2 and kubectl of Debian's testing suite
+#   tests/kubernetes-versions.sh newest     the usual version, with containerd and kubectl of Debian's testing suite
 #   tests/kubernetes-versions.sh upgrade    four nodes from the minor version before the usual one to that
 #
 # The programs are kept in ~/.cache/muster. Further arguments select tests; `--prepare` runs none.
@@ -54,7 +54,8 @@ once() {
 need_root
 unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
-usual=$(sed -n 's/^version=\([^ ]*\).*/\1/p' deploy/kubernetes/prepare.sh)
+usual=$(grep -A1 -x -- '- name: kubernetes-server' deploy/components.yaml | grep -Po 'version: \K.*')
+prepare_host_runtime
 case ${1-} in
   oldest)
     # Only the last patch version has a pinned checksum, and conda-forge lacks it.

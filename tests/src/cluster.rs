@@ -53,10 +53,10 @@ pub struct ClusterPlan {
     pub families: AddressFamilies,
 }
 
-/// Returns the path of etcd 3.5.
+/// Returns the path of the bundled etcd, 3.5.
 pub fn newer_etcd() -> Result<PathBuf> {
     let target = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target");
-    let etcd = target.join("etcd-3.5/usr/bin/etcd");
+    let etcd = target.join("etcd-3.5/etcd");
     ensure!(etcd.exists(), "{} is missing: run tests/run.sh", etcd.display());
     Ok(etcd)
 }

@@ -2,6 +2,7 @@
 //! the control plane of Kubernetes takes two cores while it starts.
 
 mod availability;
+mod components;
 mod cordons;
 mod debug;
 mod endpoint;
