@@ -59,6 +59,13 @@
   files: [bin/runc]
   # It names directories in /home/conda, from which root must load no library.
   removeRpath: true
+  # Debian 12's libseccomp 2.5 lacks these. libseccomp-golang imports them, and runc calls none.
+  weakSymbols:
+    - seccomp_export_bpf_mem
+    - seccomp_precompute
+    - seccomp_transaction_commit
+    - seccomp_transaction_reject
+    - seccomp_transaction_start
   licenseFiles: [info/licenses]
   downloads:
     x86_64:

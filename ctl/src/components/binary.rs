@@ -5,12 +5,16 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use elf::ElfBytes;
-use elf::abi::{DT_RPATH, DT_RUNPATH, PT_DYNAMIC};
+use elf::abi::{DT_RPATH, DT_RUNPATH, PT_DYNAMIC, SHT_DYNSYM, STB_WEAK};
 use elf::endian::LittleEndian;
 use muster_release::Architecture;
 
 /// Bytes of an entry in the dynamic section of a 64-bit binary. It begins with its tag.
 const DYNAMIC_ENTRY: usize = 16;
+
+/// Bytes of an entry in its table of symbols, and the offset of the byte with binding and type.
+const SYMBOL_ENTRY: usize = 24;
+const SYMBOL_INFO: usize = 4;
 
 /// Bytes of the header that [`Architecture::of_program`] takes.
 const HEADER: u64 = 20;
@@ -44,5 +48,26 @@ pub(super) fn remove_rpath(path: &Path) -> io::Result<()> {
     kept.resize(entries.len(), 0);
     let start = usize::try_from(dynamic.p_offset).map_err(io::Error::other)?;
     bytes[start..][..kept.len()].copy_from_slice(&kept);
+    fs::write(path, bytes)
+}
+
+/// Marks these imports as weak, so that the binary starts with a library that lacks them.
+pub(super) fn weaken_symbols(path: &Path, names: &[String]) -> io::Result<()> {
+    let original = fs::read(path)?;
+    let elf = ElfBytes::<LittleEndian>::minimal_parse(&original).map_err(io::Error::other)?;
+    let section = elf.section_headers().into_iter().flatten().find(|one| one.sh_type == SHT_DYNSYM);
+    let Some((section, (symbols, strings))) =
+        section.zip(elf.dynamic_symbol_table().map_err(io::Error::other)?)
+    else {
+        return Err(io::Error::other("it imports no symbols"));
+    };
+    let start = usize::try_from(section.sh_offset).map_err(io::Error::other)?;
+    let mut bytes = original.clone();
+    for (index, symbol) in symbols.iter().enumerate().filter(|(_, one)| one.is_undefined()) {
+        let name = strings.get(symbol.st_name as usize).map_err(io::Error::other)?;
+        if names.iter().any(|one| one == name) {
+            bytes[start + index * SYMBOL_ENTRY + SYMBOL_INFO] = STB_WEAK << 4 | symbol.st_symtype();
+        }
+    }
     fs::write(path, bytes)
 }

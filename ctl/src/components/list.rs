@@ -23,6 +23,8 @@ struct ListEntry {
     license_files: Vec<String>,
     #[serde(default)]
     remove_rpath: bool,
+    #[serde(default)]
+    weak_symbols: Vec<String>,
     downloads: BTreeMap<Architecture, Download>,
 }
 
@@ -47,6 +49,8 @@ pub(crate) struct Component {
     /// Files or directories in the archive.
     pub(super) license_files: Vec<String>,
     pub(super) remove_rpath: bool,
+    /// Functions that the binaries import and never call, and that the host's libraries may lack.
+    pub(super) weak_symbols: Vec<String>,
     pub(super) download: Download,
 }
 
@@ -95,7 +99,8 @@ pub(crate) fn parse(
     let (mut components, mut names, mut binaries) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for mut entry in entries {
         let Some(download) = entry.downloads.remove(&architecture) else { continue };
-        let ListEntry { name, version, license, license_files, remove_rpath, .. } = entry;
+        let ListEntry { name, version, license, license_files, remove_rpath, weak_symbols, .. } =
+            entry;
         download.check().map_err(|why| format!("{name} {why}"))?;
         if !names.insert(name.clone()) {
             return Err(format!("two entries for {architecture} are named {name}"));
@@ -112,8 +117,16 @@ pub(crate) fn parse(
                 files.insert(binary, path);
             }
         }
-        let component =
-            Component { name, version, license, files, license_files, remove_rpath, download };
+        let component = Component {
+            name,
+            version,
+            license,
+            files,
+            license_files,
+            remove_rpath,
+            weak_symbols,
+            download,
+        };
         components.extend(Some(component).filter(|component| !component.files.is_empty()));
     }
     if names.is_empty() {

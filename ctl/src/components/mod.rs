@@ -67,6 +67,8 @@ pub(crate) struct FetchedComponent {
     pub(crate) files: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     rpath_removed: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    weak_symbols: Vec<String>,
 }
 
 impl FetchedComponent {
@@ -81,6 +83,7 @@ impl FetchedComponent {
             license: component.license.clone(),
             files: component.files.keys().cloned().collect(),
             rpath_removed: component.remove_rpath,
+            weak_symbols: component.weak_symbols.clone(),
         }
     }
 
@@ -89,6 +92,7 @@ impl FetchedComponent {
         self.name == component.name
             && self.sha512.as_ref().unwrap_or(&self.sha256) == component.download.checksum()
             && self.rpath_removed == component.remove_rpath
+            && self.weak_symbols == component.weak_symbols
     }
 }
 
@@ -180,6 +184,9 @@ fn stage_one(
         binary::check_architecture(&path, architecture)?;
         if component.remove_rpath {
             binary::remove_rpath(&path)?;
+        }
+        if !component.weak_symbols.is_empty() {
+            binary::weaken_symbols(&path, &component.weak_symbols)?;
         }
     }
     let path = staging.join(license_path(component));

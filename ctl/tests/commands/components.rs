@@ -27,13 +27,17 @@ fn entry(user: &TestUser, name: &str, download: &str, file: &str) -> Value {
     json!({"name": name, "version": "1.2.3", "license": "MIT", "files": [file], "downloads": downloads})
 }
 
-/// Writes a list with etcd in a tar file, and runc as a binary that has a search path for libraries.
+/// Writes a list with etcd in a tar file, and runc as a binary that searches /home/builder for libraries, and imports
+/// a function that none has.
 fn list(user: &TestUser, etcd: &str) -> Value {
     shell(
         user,
         &format!(
             "mkdir -p v1; echo {etcd} >v1/etcd; echo terms >v1/LICENSE; tar -czf etcd.tgz ./v1
-             echo 'int main() {{}}' | cc -x c -o runc.bin -Wl,-rpath,/home/builder -"
+             echo 'int newer() {{ return 0; }}' | cc -x c -shared -o libnew.so -
+             echo 'int newer(); int main(int count) {{ return count > 1 && newer(); }}' |
+               cc -x c -o runc.bin - -L. -lnew -Wl,-z,now,-rpath,/home/builder
+             cc -x c -shared -o libnew.so /dev/null"
         ),
     );
     let mut list = json!([
@@ -42,6 +46,7 @@ fn list(user: &TestUser, etcd: &str) -> Value {
     ]);
     list[0]["licenseFiles"] = json!(["v1/LICENSE"]);
     list[1]["removeRpath"] = json!(true);
+    list[1]["weakSymbols"] = json!(["newer"]);
     fs::write(user.path("list.yaml"), list.to_string()).unwrap();
     list
 }
@@ -57,8 +62,13 @@ fn components_are_fetched_once_and_a_replaced_binary_stays_until_the_list_change
     assert_eq!(record[0]["sha256"], written[0]["downloads"]["x86_64"]["sha256"]);
     assert!(read("out/etcd") == "first\n" && read("out/licenses/etcd.txt").contains("terms"));
     assert_eq!(fs::metadata(user.path("out/etcd")).unwrap().permissions().mode() & 0o777, 0o755);
-    assert!(shell(&user, "readelf -d runc.bin").contains("/home/builder"));
-    assert!(!shell(&user, "out/runc; readelf -d out/runc").contains("/home/builder"));
+    assert!(
+        shell(&user, "LD_LIBRARY_PATH=. ./runc.bin || readelf -d runc.bin")
+            .contains("/home/builder")
+    );
+    assert!(
+        !shell(&user, "LD_LIBRARY_PATH=. out/runc; readelf -d out/runc").contains("/home/builder")
+    );
 
     // The cache has it.
     shell(&user, "rm etcd.tgz runc.bin out/runc; echo own >out/etcd");
