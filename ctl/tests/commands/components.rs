@@ -100,7 +100,7 @@ fn a_wrong_download_changes_nothing() {
     for (wrong, reason) in [
         (cut, "its checksum is"),
         (entry(&user, "runc", "cut", "runc"), "cannot use the download of runc"),
-        (entry(&user, "runc", "whole", "bin/runc"), "no regular file \"bin/runc\""),
+        (entry(&user, "runc", "whole", "bin/runc"), "has no regular file"),
         (entry(&user, "runc", "v1/LICENSE", "runc"), "it is no .deb"),
     ] {
         written[1] = wrong;
