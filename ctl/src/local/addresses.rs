@@ -19,6 +19,9 @@ const WORKERS: u8 = 100;
 /// The caller's address within a private block, above those of the workers.
 const CALLER: u8 = 254;
 
+/// First address of the /27 from which Docker takes those of other containers, above those of the workers.
+const GUESTS: u8 = 224;
+
 /// Ranges of private blocks, in the order of preference. None is in the default subnets of pods and Services.
 const PRIVATE: [[u8; 2]; 3] = [[10, 77], [172, 29], [192, 168]];
 
@@ -79,6 +82,11 @@ impl AddressBlock {
     /// Address of the real machine in a private block.
     pub(super) fn caller(self) -> IpAddr {
         self.host(CALLER)
+    }
+
+    /// Subnet for other containers in a private block.
+    pub(super) fn guests(self) -> String {
+        format!("{}/27", self.host(GUESTS))
     }
 
     /// Name of the real machine's link to a private block, within Linux's limit of 15 bytes.

@@ -15,8 +15,12 @@ const MAX_SHOWN: usize = 400;
 /// Returns the start of the last line that is not blank. `None` if there is none or if the log cannot
 /// be read.
 pub(crate) fn last_log_line(path: &Path) -> Option<String> {
-    let bytes = read_tail(path).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
+    last_line(&read_tail(path).ok()?)
+}
+
+/// The same for the end of a log.
+pub(super) fn last_line(bytes: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(bytes);
     let line = text.lines().rfind(|line| !line.trim().is_empty())?;
     Some(sanitize_within(line, MAX_SHOWN))
 }

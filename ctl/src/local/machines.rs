@@ -225,17 +225,17 @@ pub(super) fn remove_cgroups(machines: &[ProcessIdentity]) -> Result<(), Machine
     output_of(&mut command).map(drop).map_err(|output| MachineError::Script { action, output })
 }
 
-/// Finds a private block to which this machine has no route, and which is none of `taken`.
+/// Finds a private block outside of `routes` and `taken`.
 pub(crate) fn find_block(
+    mut routes: Vec<Subnet>,
     taken: impl Iterator<Item = String>,
 ) -> Result<AddressBlock, MachineError> {
-    let mut used = routes()?;
-    used.extend(taken.filter_map(|block| parse_destination(&block)));
-    AddressBlock::find_private(&used, rand::random()).ok_or(MachineError::NoSubnet)
+    routes.extend(taken.filter_map(|block| parse_destination(&block)));
+    AddressBlock::find_private(&routes, rand::random()).ok_or(MachineError::NoSubnet)
 }
 
 /// Returns the destinations of this machine's routes, except the default one.
-fn routes() -> Result<Vec<Subnet>, MachineError> {
+pub(crate) fn routes() -> Result<Vec<Subnet>, MachineError> {
     let action = "list the routes";
     let routes: Vec<serde_json::Value> = serde_json::from_str(&network(action, &["routes"])?)
         .map_err(|error| MachineError::Script { action, output: error.to_string() })?;

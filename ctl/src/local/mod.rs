@@ -1,10 +1,12 @@
-//! Local clusters: processes on this machine, on their own loopback addresses or in namespaces.
+//! Local clusters: processes on this machine, on their own loopback addresses or in namespaces, or containers.
 //!
 //! A local cluster is a directory: `cluster.yaml` (its nodes and their processes), `node.yaml`, and
-//! per node its state and its log. The only thing outside the directory is the context of the same
-//! name.
+//! per node its state and its log. Outside the directory are the context of the same name, and what
+//! a cluster has in Docker and in a kubeconfig.
 
 mod addresses;
+mod cluster;
+mod docker;
 mod log;
 mod machines;
 mod process;
@@ -12,8 +14,14 @@ mod program;
 mod record;
 
 pub(crate) use self::addresses::{AddressBlock, AddressError};
-pub(crate) use self::log::last_log_line;
-pub(crate) use self::machines::{LocalMachinesRecord, MachineError, PROGRAMS_DIR, find_block};
-pub(crate) use self::process::ProcessIdentity;
+pub(crate) use self::cluster::LocalCluster;
+pub(crate) use self::docker::{
+    DockerEngine, DockerError, DockerOptions, DockerRecord, docker_subnets,
+};
+pub(crate) use self::machines::{
+    LocalMachinesRecord, MachineError, PROGRAMS_DIR, find_block, routes,
+};
 pub(crate) use self::program::{MusterdNotFound, NodePrograms};
-pub(crate) use self::record::{ClusterRecord, ClusterRecordError, LocalClusterNode};
+pub(crate) use self::record::{
+    ClusterRecord, ClusterRecordError, KubeconfigRecord, LocalClusterNode, Provider,
+};

@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::addresses::AddressBlock;
+use super::docker::{DockerError, DockerRecord};
 use super::machines::{LocalMachinesRecord, MachineError, STATE_DIR, remove_cgroups};
 use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity, processes_with_open};
-use super::program::NodePrograms;
+use super::program::{MusterdNotFound, NodePrograms};
 use crate::files::{self, FileError};
 
 const FILE: &str = "cluster.yaml";
@@ -30,6 +31,12 @@ pub(crate) enum ClusterRecordError {
     File(#[from] FileError),
     #[error(transparent)]
     Machine(#[from] MachineError),
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    #[error(transparent)]
+    Program(#[from] MusterdNotFound),
+    #[error(transparent)]
+    Docker(#[from] DockerError),
     #[error("{} has no valid block of addresses", .0.display())]
     Block(PathBuf),
     #[error("{} is not the record of a local cluster", path.display())]
@@ -68,9 +75,11 @@ fn processes(pids: &[u32]) -> String {
     }
 }
 
-/// Newest format that this build reads. Only a record with `kubernetes` has it: a version without that field
-/// would start such nodes on the real machine.
-const FORMAT: u32 = 2;
+/// Format of a record with `kubernetes`: a version without that field would start such nodes on the real machine.
+const MACHINES_FORMAT: u32 = 2;
+
+/// Newest format that this build reads. For the same reason, a record with `docker` has it.
+const FORMAT: u32 = 3;
 
 /// Record of a local cluster, written by `cluster create`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +93,27 @@ pub(crate) struct ClusterRecord {
     pub(crate) nodes: Vec<LocalClusterNode>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes: Option<LocalMachinesRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    docker: Option<DockerRecord>,
+    /// None if `cluster create` adds the cluster to no kubeconfig.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kubeconfig: Option<KubeconfigRecord>,
+}
+
+/// What runs the nodes of a local cluster, with its part of the record.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Provider<'a> {
+    Process,
+    Docker(&'a DockerRecord),
+}
+
+/// The kubeconfig to which a local cluster is added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct KubeconfigRecord {
+    pub(crate) file: PathBuf,
+    /// The file was there before the cluster.
+    pub(crate) existed: bool,
 }
 
 /// A node of a local cluster.
@@ -158,8 +188,36 @@ impl ClusterRecord {
         nodes: Vec<LocalClusterNode>,
         kubernetes: Option<LocalMachinesRecord>,
     ) -> Self {
-        let format = if kubernetes.is_some() { FORMAT } else { format::first() };
-        Self { format, name: name.to_owned(), block: block.to_string(), nodes, kubernetes }
+        let format = if kubernetes.is_some() { MACHINES_FORMAT } else { format::first() };
+        let (name, block) = (name.to_owned(), block.to_string());
+        Self { format, name, block, nodes, kubernetes, docker: None, kubeconfig: None }
+    }
+
+    /// Returns this cluster with containers as its nodes.
+    pub(crate) fn in_docker(self, docker: DockerRecord, kubeconfig: KubeconfigRecord) -> Self {
+        Self { format: FORMAT, docker: Some(docker), kubeconfig: Some(kubeconfig), ..self }
+    }
+
+    pub(crate) fn provider(&self) -> Provider<'_> {
+        self.docker.as_ref().map_or(Provider::Process, Provider::Docker)
+    }
+
+    pub(crate) fn has_kubernetes(&self) -> bool {
+        self.kubernetes.is_some() || self.docker.is_some()
+    }
+
+    /// Returns the endpoint and the URL of Kubernetes' API of each node whose ports are published.
+    pub(crate) fn published(&self) -> Vec<(String, String)> {
+        let ports = self.docker.iter().flat_map(|docker| docker.ports.values());
+        ports.map(|ports| (ports.endpoint(), ports.server())).collect()
+    }
+
+    pub(super) fn address_block(
+        &self,
+        directory: &Path,
+    ) -> Result<AddressBlock, ClusterRecordError> {
+        AddressBlock::parse(&self.block)
+            .ok_or_else(|| ClusterRecordError::Block(Self::path(directory)))
     }
 
     pub(crate) fn path(directory: &Path) -> PathBuf {
@@ -205,8 +263,7 @@ impl ClusterRecord {
             return Ok(remove_cgroups(&self.processes())?);
         }
         self.stop().await?;
-        let block = AddressBlock::parse(&self.block)
-            .ok_or_else(|| ClusterRecordError::Block(Self::path(directory)))?;
+        let block = self.address_block(directory)?;
         machines.start_bridge(block)?;
         self.kubernetes = Some(machines.clone());
         // At once, so that `destroy` finds the process even if this program is killed.
@@ -219,13 +276,13 @@ impl ClusterRecord {
     }
 
     /// Stops all nodes concurrently. Returns how many were still running.
-    pub(crate) async fn stop(&self) -> Result<usize, MachineError> {
+    async fn stop(&self) -> Result<usize, MachineError> {
         self.stop_nodes(self.processes()).await
     }
 
     /// Like [`Self::stop`], for nodes that never start again. Machines get no time to shut down.
     pub(crate) async fn discard(&self) -> Result<usize, MachineError> {
-        let running = self.running().0.len();
+        let running = self.nodes.iter().filter(|node| node.is_running()).count();
         if self.kubernetes.is_some() {
             self.processes()
                 .iter()
@@ -250,15 +307,6 @@ impl ClusterRecord {
         }
         remove_cgroups(&nodes)?;
         Ok(running)
-    }
-
-    /// Names of the nodes whose process runs, and of the others.
-    pub(crate) fn running(&self) -> (Vec<String>, Vec<String>) {
-        let (running, stopped): (Vec<_>, Vec<_>) =
-            self.nodes.iter().partition(|node| node.is_running());
-        let names =
-            |nodes: Vec<&LocalClusterNode>| nodes.iter().map(|n| n.name.to_string()).collect();
-        (names(running), names(stopped))
     }
 
     /// Fails if a `musterd` that is not on record runs in the directory of a node.
@@ -407,6 +455,16 @@ mod tests {
         check_sample("ctl/cluster-with-kubernetes.yaml", &record);
     }
 
+    #[test]
+    fn so_is_one_in_docker() {
+        let block = AddressBlock::parse("10.77.3.0/24").unwrap();
+        let node = LocalClusterNode { address: block.control_plane(1), ..record().nodes.remove(0) };
+        let kubeconfig = KubeconfigRecord { file: "/home/me/.kube/config".into(), existed: true };
+        let record = ClusterRecord::new("demo", block, vec![node], None);
+        let record = record.in_docker(DockerRecord::sample(), kubeconfig);
+        check_sample("ctl/cluster-in-docker.yaml", &record);
+    }
+
     fn check_sample(name: &str, record: &ClusterRecord) {
         let dir = tempfile::tempdir().unwrap();
         record.write(dir.path()).unwrap();
@@ -415,10 +473,10 @@ mod tests {
         let text = String::from_utf8(sample).unwrap();
         // JSON is YAML.
         let json: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
-        let extended = muster_compat::with_new_fields_json(json.to_string().as_bytes(), &[]);
+        let extended = muster_compat::with_new_fields_json(json.to_string().as_bytes(), &["ports"]);
         fs::write(&path, extended).unwrap();
         assert_eq!(ClusterRecord::read(dir.path()).unwrap(), *record);
-        fs::write(&path, text.replace(&format!("format: {}", record.format), "format: 3")).unwrap();
+        fs::write(&path, text.replace(&format!("format: {}", record.format), "format: 4")).unwrap();
         let error = ClusterRecord::read(dir.path()).unwrap_err();
         assert!(matches!(error, ClusterRecordError::Newer { .. }), "{error}");
     }

@@ -162,6 +162,22 @@ fn destroy_refuses_what_is_not_its_own_below_a_node_too() {
     assert!(!user.path("c").exists());
 }
 
+/// `tests/docker.sh` has the cases that need Docker.
+#[test]
+fn create_without_docker_or_with_an_option_of_another_provider_creates_nothing() {
+    let user = TestUser::new();
+    for (options, code, expected) in [
+        (["--provider", "docker", "--isolated"], 1, "docker is not on the PATH\n"),
+        (["--provider=docker", "--etcd", "etcd"], 2, "--etcd is only for --provider process"),
+        (["--provider=process", "--image", "a:1"], 2, "--image is only for --provider docker"),
+    ] {
+        let args = [&["cluster", "create", "--dir", "c"][..], &options].concat();
+        let output = user.run_with(&[("PATH", "/nowhere")], &args);
+        assert!(output.failure(code).contains(expected), "{output:?}");
+        assert!(!user.path("c").exists() && !user.path("config").exists());
+    }
+}
+
 #[test]
 fn create_with_kubernetes_lists_what_is_missing_and_creates_nothing() {
     let user = TestUser::new();

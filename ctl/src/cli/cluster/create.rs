@@ -1,34 +1,43 @@
 //! `cluster create`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use muster_config::SecretText;
 use muster_pki::encryption_key::EncryptionKey;
+use muster_types::error::chain;
 use muster_types::text::counted;
 use muster_types::{DEFAULT_PORT, NodeName, Role};
 use serde::Serialize;
-use tokio::time::Instant;
 
+use super::destroy::remove_cluster;
 use super::error::LocalError;
 use super::find::{self, default_directory};
 use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
 use crate::cli::failure::CommandFailure;
 use crate::cli::init::{InitError, NewCluster};
-use crate::cli::parse;
+use crate::cli::{kubeconfig, parse};
+use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::context::ContextStore;
 use crate::files::{self, FileError};
 use crate::local::{
-    AddressBlock, ClusterRecord, LocalClusterNode, LocalMachinesRecord, NodePrograms, PROGRAMS_DIR,
-    find_block,
+    AddressBlock, ClusterRecord, DockerEngine, DockerOptions, DockerRecord, LocalCluster,
+    LocalClusterNode, LocalMachinesRecord, NodePrograms, PROGRAMS_DIR, Provider, docker_subnets,
+    find_block, routes,
 };
 use crate::output::{Printer, Render};
 
-/// Start a cluster of processes on this machine and wait until it is healthy
+/// The components in the node image.
+const IMAGE_PROGRAMS: &str = "/usr/lib/muster";
+
+/// Start a cluster on this machine and wait until it is healthy
 #[derive(Debug, Args)]
 pub(crate) struct Create {
+    /// What runs the nodes
+    #[arg(long, value_enum, default_value = "process")]
+    provider: ProviderName,
     /// Number of control-plane nodes: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse::founders,
         allow_negative_numbers = true)]
@@ -50,6 +59,20 @@ pub(crate) struct Create {
     /// Run Kubernetes from the programs in this directory, each node in its own namespaces; needs root
     #[arg(long, value_name = "DIR", value_parser = parse::path)]
     kubernetes: Option<PathBuf>,
+    /// Node image: its name in Docker, or a file to load [default: muster.internal/node:VERSION]
+    #[arg(long, value_name = "REF|FILE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    image: Option<String>,
+    /// Give the containers no route out of their network, and no outside DNS
+    #[arg(long)]
+    isolated: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ProviderName {
+    /// Processes of this machine
+    Process,
+    /// Containers with Kubernetes
+    Docker,
 }
 
 fn workers(text: &str) -> Result<u8, String> {
@@ -64,85 +87,152 @@ impl Create {
         timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let deadline = Instant::now() + healthy_timeout(timeout, self.kubernetes.is_some());
-        let name = self.name.to_string();
-        let programs = NodePrograms::find().map_err(LocalError::from)?;
-        let (directory, mut record) = self.write(store, &programs)?;
-        let has_kubernetes = record.kubernetes.is_some();
-        match run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await {
-            Err(LocalError::NotHealthy { why, .. }) if has_kubernetes => {
-                record.remove(&directory).map_err(LocalError::from)?;
-                store.remove(&name)?;
-                return Err(LocalError::NotCreated(why).into());
+        self.check_options()?;
+        let mut cluster = self.write(store)?;
+        let name = cluster.record.name.clone();
+        let (timeout, mut started) = (healthy_timeout(timeout, &cluster.record), Vec::new());
+        if let Err(why) = run_until_healthy(&mut cluster, (store, timeout), &mut started).await {
+            if !cluster.record.has_kubernetes() {
+                cluster.stop(&started).await.map_err(LocalError::from)?;
+                return Err(LocalError::not_healthy(&cluster, why).into());
             }
-            other => other?,
-        };
+            if let Err(error) = remove_cluster(&cluster, store).await {
+                return Err(LocalError::NotRemoved { name, why, reason: chain(&error) }.into());
+            }
+            store.remove(&name)?;
+            return Err(LocalError::NotCreated(why).into());
+        }
         // Only now: the next command must not use the context of a cluster that failed to start.
         let previous = match store.set_current(&name) {
             Ok(previous) => previous,
             Err(source) => return Err(LocalError::NotChosen { name, source }.into()),
         };
         report_context_switch(&name, previous.as_deref());
-        let ClusterRecord { block, nodes, .. } = record;
-        Ok(out.show(&Created { name, directory, block, nodes, has_kubernetes })?)
+        let LocalCluster { directory, record, .. } = cluster;
+        let has_kubernetes = record.has_kubernetes();
+        let ClusterRecord { block, nodes, kubeconfig, .. } = record;
+        let kubeconfig = kubeconfig.map(|added| added.file);
+        if let Some(file) = &kubeconfig {
+            let context = store.open(Some(&name))?;
+            let mut api = ApiClient::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
+            if let Err(error) = kubeconfig::add_local(&mut api, file).await {
+                return Err(LocalError::NoKubeconfig { name, reason: chain(&error) }.into());
+            }
+        }
+        Ok(out.show(&Created { name, directory, block, nodes, kubeconfig, has_kubernetes })?)
     }
 
-    /// Writes the configuration, the record and the context. Starts no process.
-    fn write(
-        self,
-        store: &ContextStore,
-        programs: &NodePrograms,
-    ) -> Result<(PathBuf, ClusterRecord), LocalError> {
-        let Self { control_planes, workers, name, dir, etcd, kubernetes } = self;
-        let name = name.as_str();
-        let directory = match dir {
+    /// Fails for an option of another provider.
+    fn check_options(&self) -> Result<(), LocalError> {
+        let (provider, options) = match self.provider {
+            ProviderName::Process => {
+                ("docker", [("--image", self.image.is_some()), ("--isolated", self.isolated)])
+            }
+            ProviderName::Docker => (
+                "process",
+                [("--etcd", self.etcd.is_some()), ("--kubernetes", self.kubernetes.is_some())],
+            ),
+        };
+        let given = options.into_iter().find(|(_, is_given)| *is_given);
+        given.map_or(Ok(()), |(option, _)| Err(LocalError::OtherProvider { option, provider }))
+    }
+
+    /// Writes the configuration, the record and the context. Starts no node.
+    fn write(&self, store: &ContextStore) -> Result<LocalCluster, LocalError> {
+        let name = self.name.as_str();
+        let directory = match self.dir.clone() {
             Some(dir) => absolute(dir)?,
             None => default_directory(name)?,
         };
         if let Ok(existing) = find::directory(store, name)
-            && let Ok(record) = ClusterRecord::read(&existing)
+            && ClusterRecord::read(&existing).is_ok()
         {
-            let (running, stopped) = record.running();
+            let (running, stopped) = LocalCluster::open(existing)?.running()?;
             return Err(LocalError::Exists { name: name.to_owned(), running, stopped });
         }
         if directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(LocalError::DirectoryNotEmpty(directory));
         }
         let context = store.unused_directory(name)?;
-        let etcd = etcd.map(absolute).transpose()?;
-        let machines = kubernetes.map(absolute).transpose()?;
-        let machines = machines.map(|programs| LocalMachinesRecord { programs, bridge: None });
-        let block = if let Some(machines) = &machines {
-            let needed = [Some(programs.musterd()), etcd.as_deref()];
-            machines.check_host(&directory, &needed.into_iter().flatten().collect::<Vec<_>>())?;
-            // A cluster that is stopped has no route.
-            find_block(find::records(store)?.into_iter().map(|record| record.block))?
-        } else {
-            AddressBlock::find_loopback(control_planes, workers, rand::random)?
+        let (record, plan) = match self.provider {
+            ProviderName::Process => self.plan_processes(store, &directory)?,
+            ProviderName::Docker => self.plan_containers(store)?,
         };
-        let nodes = plan_nodes(block, control_planes, workers);
-        let record = ClusterRecord::new(name, block, nodes, machines);
-        let plan = plan_cluster(&record, control_planes, etcd);
-        let document = plan.document().map_err(InitError::Config)?;
-        if let Some(machines) = &record.kubernetes {
-            machines.check_node(programs, &document, block.control_plane(1))?;
-        }
-
-        store.pin_current()?;
+        let (endpoints, node_directories) = match record.provider() {
+            Provider::Process => (plan.template.static_peers.clone(), record.nodes.as_slice()),
+            Provider::Docker(_) => {
+                (record.published().into_iter().map(|(endpoint, _)| endpoint).collect(), &[][..])
+            }
+        };
         let mut all = vec![
-            (directory.join("node.yaml"), document),
+            (directory.join("node.yaml"), plan.document().map_err(InitError::Config)?),
             (ClusterRecord::path(&directory), record.compose(&directory)?.into()),
         ];
-        all.extend(plan.context(&context, &plan.template.static_peers, Some(directory.clone()))?);
+        all.extend(plan.context(&context, &endpoints, Some(directory.clone()))?);
+
+        store.pin_current()?;
         files::create_private_directory(&directory)?;
         files::create_private_directory(&context)?;
-        for node in &record.nodes {
+        for node in node_directories {
             files::create_private_directory(&node.directory(&directory))?;
         }
         let borrowed: Vec<_> =
             all.iter().map(|(path, text)| (path.clone(), text.as_bytes())).collect();
         files::create_all(&borrowed)?;
-        Ok((directory, record))
+        Ok(LocalCluster::new(directory, record))
+    }
+
+    fn plan_processes(
+        &self,
+        store: &ContextStore,
+        directory: &Path,
+    ) -> Result<(ClusterRecord, NewCluster), LocalError> {
+        let Self { control_planes, workers, .. } = *self;
+        let programs = NodePrograms::find()?;
+        let etcd = self.etcd.clone().map(absolute).transpose()?;
+        let machines = self.kubernetes.clone().map(absolute).transpose()?;
+        let machines = machines.map(|programs| LocalMachinesRecord { programs, bridge: None });
+        let block = if let Some(machines) = &machines {
+            let needed = [Some(programs.musterd()), etcd.as_deref()];
+            machines.check_host(directory, &needed.into_iter().flatten().collect::<Vec<_>>())?;
+            // A cluster that is stopped has no route.
+            find_block(routes()?, find::records(store)?.into_iter().map(|record| record.block))?
+        } else {
+            AddressBlock::find_loopback(control_planes, workers, rand::random)?
+        };
+        let nodes = plan_nodes(block, control_planes, workers);
+        let record = ClusterRecord::new(self.name.as_str(), block, nodes, machines);
+        let binaries = record.kubernetes.as_ref().map(|_| PROGRAMS_DIR);
+        let mut plan = plan_cluster(&record, control_planes, binaries);
+        plan.template.etcd_binary = etcd;
+        if let Some(machines) = &record.kubernetes {
+            let document = plan.document().map_err(InitError::Config)?;
+            machines.check_node(&programs, &document, block.control_plane(1))?;
+        }
+        Ok((record, plan))
+    }
+
+    fn plan_containers(
+        &self,
+        store: &ContextStore,
+    ) -> Result<(ClusterRecord, NewCluster), LocalError> {
+        let cluster = self.name.as_str();
+        let engine = DockerEngine::find()?;
+        let kubeconfig = kubeconfig::plan_local(cluster)?;
+        let taken = find::records(store)?.into_iter().map(|record| record.block);
+        // The routes need `ip`, which a user of Docker need not have.
+        let block = find_block(routes().unwrap_or_default(), taken.chain(docker_subnets()?))?;
+        let nodes = plan_nodes(block, self.control_planes, self.workers);
+        let options = DockerOptions {
+            cluster,
+            image: self.image.as_deref(),
+            isolated: self.isolated,
+            nodes: nodes.iter().map(|node| (&node.name, node.role == Role::ControlPlane)).collect(),
+        };
+        let docker = DockerRecord::plan(&engine, &options)?;
+        let record = ClusterRecord::new(cluster, block, nodes, None).in_docker(docker, kubeconfig);
+        let plan = plan_cluster(&record, self.control_planes, Some(IMAGE_PROGRAMS));
+        Ok((record, plan))
     }
 }
 
@@ -150,7 +240,8 @@ fn absolute(path: PathBuf) -> Result<PathBuf, FileError> {
     std::path::absolute(&path).map_err(|e| FileError::Read(path, e))
 }
 
-fn plan_cluster(record: &ClusterRecord, control_planes: u8, etcd: Option<PathBuf>) -> NewCluster {
+/// `binaries`: the directory of Kubernetes on a node.
+fn plan_cluster(record: &ClusterRecord, control_planes: u8, binaries: Option<&str>) -> NewCluster {
     let mut plan = NewCluster::new(&record.name, control_planes, "admin");
     plan.template.mdns = false;
     plan.template.static_peers = record
@@ -159,9 +250,8 @@ fn plan_cluster(record: &ClusterRecord, control_planes: u8, etcd: Option<PathBuf
         .filter(|node| node.role == Role::ControlPlane)
         .map(|node| format!("{}:{DEFAULT_PORT}", node.address))
         .collect();
-    plan.template.etcd_binary = etcd;
     let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
-    plan.template.kubernetes = record.kubernetes.as_ref().map(|_| (PROGRAMS_DIR.into(), key()));
+    plan.template.kubernetes = binaries.map(|binaries| (binaries.into(), key()));
     plan
 }
 
@@ -185,19 +275,30 @@ struct Created {
     directory: PathBuf,
     block: String,
     nodes: Vec<LocalClusterNode>,
+    /// The file to which the cluster was added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kubeconfig: Option<PathBuf>,
     #[serde(skip)]
     has_kubernetes: bool,
 }
 
 impl Render for Created {
     fn prose(&self) -> String {
-        let Self { name, directory, block, nodes, has_kubernetes } = self;
+        let Self { name, directory, block, nodes, kubeconfig, has_kubernetes } = self;
+        let nodes = counted(nodes.len(), "node");
+        if let Some(file) = kubeconfig {
+            return format!(
+                "The cluster {name} is healthy: {nodes} on {block}.\nIts context is the current one, \
+                 also in {}.\n\nTry:\n  kubectl get nodes\n  musterctl members\n  musterctl cluster \
+                 destroy {name}",
+                file.display()
+            );
+        }
         let next = if *has_kubernetes { "kubeconfig\n  kubectl get nodes" } else { "etcd status" };
         format!(
-            "The cluster {name} is healthy: {} on {block}, everything in {}.\nIts context is \
+            "The cluster {name} is healthy: {nodes} on {block}, everything in {}.\nIts context is \
              the current one.\n\nTry:\n  musterctl members\n  musterctl {next}\n  musterctl \
              cluster destroy {name}",
-            counted(nodes.len(), "node"),
             directory.display(),
         )
     }

@@ -10,12 +10,12 @@ use super::error::LocalError;
 use super::find::directory;
 use crate::cli::context::remove_context;
 use crate::cli::failure::CommandFailure;
-use crate::cli::parse;
+use crate::cli::{kubeconfig, parse};
 use crate::context::{ContextError, ContextStore};
-use crate::local::{ClusterRecord, ClusterRecordError};
+use crate::local::{ClusterRecordError, LocalCluster};
 use crate::output::{Printer, Render};
 
-/// Stop the processes of a local cluster and remove its directory and its context, nothing else
+/// Stop the nodes of a local cluster and remove what `cluster create` made, nothing else
 #[derive(Debug, Args)]
 pub(crate) struct Destroy {
     #[arg(value_name = "NAME", default_value = "demo", value_parser = parse::cluster_name)]
@@ -30,20 +30,18 @@ impl Destroy {
     ) -> Result<(), CommandFailure> {
         let name = self.name.to_string();
         let directory = directory(store, &name)?;
-        let stopped = match ClusterRecord::read(&directory) {
-            Ok(record) => {
-                record.check_removable(&directory).map_err(LocalError::from)?;
-                let stopped = record.discard().await.map_err(LocalError::from)?;
-                record.remove(&directory).map_err(LocalError::from)?;
-                stopped
+        let (stopped, nodes) = match LocalCluster::open(directory.clone()) {
+            Ok(cluster) => {
+                let stopped = remove_cluster(&cluster, store).await?;
+                (stopped, cluster.count(stopped))
             }
-            // Removed by hand, including its processes. Only the context is left.
+            // Removed by hand, including its nodes. Only the context is left.
             // An interrupted removal may also have left the empty directory.
             Err(ClusterRecordError::File(error))
                 if error.is_missing()
                     && (!directory.exists() || std::fs::remove_dir(&directory).is_ok()) =>
             {
-                0
+                (0, "0 processes".to_owned())
             }
             Err(error) => return Err(LocalError::from(error).into()),
         };
@@ -51,8 +49,25 @@ impl Destroy {
             Ok(()) | Err(ContextError::Unknown { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(out.show(&Destroyed { name, directory, stopped })?)
+        Ok(out.show(&Destroyed { name, directory, stopped, nodes })?)
     }
+}
+
+/// Removes all of a cluster except its context. The record goes last, so that it can be repeated. Returns how many
+/// nodes were running.
+pub(super) async fn remove_cluster(
+    cluster: &LocalCluster,
+    store: &ContextStore,
+) -> Result<usize, LocalError> {
+    let LocalCluster { directory, record, .. } = cluster;
+    record.check_removable(directory)?;
+    if let Some(added) = &record.kubeconfig {
+        let context = store.open(Some(&record.name)).ok();
+        kubeconfig::remove_local(added, record, context.as_ref())?;
+    }
+    let stopped = cluster.discard().await?;
+    record.remove(directory)?;
+    Ok(stopped)
 }
 
 #[derive(Debug, Serialize)]
@@ -60,17 +75,14 @@ struct Destroyed {
     name: String,
     directory: PathBuf,
     stopped: usize,
+    /// The same number in words.
+    #[serde(skip)]
+    nodes: String,
 }
 
 impl Render for Destroyed {
     fn prose(&self) -> String {
-        let Self { name, directory, stopped } = self;
-        let stopped = processes(*stopped);
-        format!("Stopped {stopped} of {name} and removed {}.", directory.display())
+        let Self { name, directory, nodes, .. } = self;
+        format!("Stopped {nodes} of {name} and removed {}.", directory.display())
     }
-}
-
-/// Formats a number of processes.
-pub(super) fn processes(number: usize) -> String {
-    if number == 1 { "1 process".to_owned() } else { format!("{number} processes") }
 }

@@ -2,11 +2,16 @@
 
 use std::path::PathBuf;
 
+use muster_types::NodeName;
+
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::cli::init::InitError;
+use crate::cli::kubeconfig::KubeconfigError;
 use crate::context::ContextError;
 use crate::files::FileError;
-use crate::local::{AddressError, ClusterRecordError, MachineError, MusterdNotFound};
+use crate::local::{
+    AddressError, ClusterRecordError, DockerError, LocalCluster, MachineError, MusterdNotFound,
+};
 
 /// Error of a `cluster` command.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +30,12 @@ pub(crate) enum LocalError {
     Program(#[from] MusterdNotFound),
     #[error(transparent)]
     Machine(#[from] MachineError),
+    #[error(transparent)]
+    Docker(#[from] DockerError),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    #[error("{option} is only for --provider {provider}")]
+    OtherProvider { option: &'static str, provider: &'static str },
     #[error("there is no local cluster {name}{}", known(others))]
     Unknown { name: String, others: Vec<String> },
     #[error(
@@ -34,7 +45,7 @@ pub(crate) enum LocalError {
         describe_nodes(running, stopped),
         if stopped.is_empty() { String::new() } else { format!("`musterctl cluster start {name}`, ") }
     )]
-    Exists { name: String, running: Vec<String>, stopped: Vec<String> },
+    Exists { name: String, running: Vec<NodeName>, stopped: Vec<NodeName> },
     #[error("directory {} is not empty\ntry: another --dir", .0.display())]
     DirectoryNotEmpty(PathBuf),
     #[error("no home directory\ntry: --dir DIR")]
@@ -43,14 +54,20 @@ pub(crate) enum LocalError {
     NotLocal(String),
     #[error(
         "{why}\n\
-         all started processes were stopped; logs: {logs}\n\
+         all started {nodes} were stopped; logs: {logs}\n\
          try: `musterctl cluster destroy {name}` to remove everything"
     )]
-    NotHealthy { name: String, why: String, logs: String },
+    NotHealthy { name: String, why: String, nodes: &'static str, logs: String },
     #[error(
         "{0}\nthe cluster was removed\ntry: fewer nodes or a longer --timeout, if it was only slow"
     )]
     NotCreated(String),
+    #[error(
+        "{why}\nthe cluster was not removed: {reason}\ntry: `musterctl cluster destroy {name}`"
+    )]
+    NotRemoved { name: String, why: String, reason: String },
+    #[error("cluster {name} is healthy and running, but not in the kubeconfig: {reason}")]
+    NoKubeconfig { name: String, reason: String },
     #[error(
         "cluster {name} is healthy and running, but its context is not the current one \
          (`musterctl context use {name}` selects it, `musterctl cluster destroy {name}` ends the \
@@ -59,15 +76,22 @@ pub(crate) enum LocalError {
     NotChosen { name: String, source: ContextError },
 }
 
+impl LocalError {
+    /// Returns the error of a start whose nodes have been stopped again.
+    pub(super) fn not_healthy(cluster: &LocalCluster, why: String) -> Self {
+        let (name, logs) = (cluster.record.name.clone(), cluster.describe_log("*"));
+        Self::NotHealthy { name, why, nodes: cluster.nouns().1, logs }
+    }
+}
+
 /// Lists the nodes of a local cluster that run, and those that do not.
-fn describe_nodes(running: &[String], stopped: &[String]) -> String {
+fn describe_nodes(running: &[NodeName], stopped: &[NodeName]) -> String {
+    let list =
+        |nodes: &[NodeName]| nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
     match (running, stopped) {
-        (running, []) => format!("all of its nodes run ({})", running.join(", ")),
-        ([], stopped) => format!("none of its nodes runs ({})", stopped.join(", ")),
-        (running, stopped) => {
-            let (running, stopped) = (running.join(", "), stopped.join(", "));
-            format!("running: {running}; stopped: {stopped}")
-        }
+        (running, []) => format!("all of its nodes run ({})", list(running)),
+        ([], stopped) => format!("none of its nodes runs ({})", list(stopped)),
+        (running, stopped) => format!("running: {}; stopped: {}", list(running), list(stopped)),
     }
 }
 
@@ -82,7 +106,10 @@ fn known(others: &[String]) -> String {
 impl CommandError for LocalError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::NotHealthy { .. } | Self::NotCreated(_) => ExitCode::NotReady,
+            Self::NotHealthy { .. } | Self::NotCreated(_) | Self::NotRemoved { .. } => {
+                ExitCode::NotReady
+            }
+            Self::OtherProvider { .. } => ExitCode::Usage,
             Self::Init(_)
             | Self::Context(_)
             | Self::File(_)
@@ -90,6 +117,9 @@ impl CommandError for LocalError {
             | Self::Addresses(_)
             | Self::Program(_)
             | Self::Machine(_)
+            | Self::Docker(_)
+            | Self::Kubeconfig(_)
+            | Self::NoKubeconfig { .. }
             | Self::Unknown { .. }
             | Self::Exists { .. }
             | Self::DirectoryNotEmpty(_)

@@ -8,8 +8,8 @@ use serde::Serialize;
 use super::find::{directory, names};
 use crate::cli::failure::CommandFailure;
 use crate::context::ContextStore;
-use crate::local::ClusterRecord;
-use crate::output::{Printer, Render, table};
+use crate::local::{ClusterRecord, ClusterRecordError, LocalCluster};
+use crate::output::{Printer, Render, print_notice, table};
 
 /// List the local clusters
 #[derive(Debug, Args)]
@@ -26,8 +26,12 @@ impl List {
         for name in names(store)? {
             let directory = directory(store, &name)?;
             // A cluster whose record is missing or damaged is listed without nodes.
-            let record = ClusterRecord::read(&directory).ok();
-            let (nodes, running) = record.map_or((0, 0), |r| (r.nodes.len(), r.running().0.len()));
+            let nodes = ClusterRecord::read(&directory).map_or(0, |record| record.nodes.len());
+            let running = LocalCluster::open(directory.clone()).and_then(|one| one.running());
+            if let Err(ClusterRecordError::Docker(error)) = &running {
+                print_notice(&format!("cannot tell which nodes of {name} run: {error}"));
+            }
+            let running = running.map_or(0, |(running, _)| running.len());
             clusters.push(Listed { name, nodes, running, directory });
         }
         Ok(out.show(&Clusters { clusters })?)

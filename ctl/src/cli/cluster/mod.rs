@@ -1,10 +1,11 @@
-//! `cluster`: clusters of processes on this machine.
+//! `cluster`: clusters of processes or containers on this machine.
 
 mod create;
 mod destroy;
 mod error;
 mod find;
 mod list;
+mod readiness;
 mod run;
 mod show;
 mod start;
@@ -18,10 +19,11 @@ use super::failure::CommandFailure;
 use crate::context::ContextStore;
 use crate::output::Printer;
 
-/// Run a whole cluster on this machine, on loopback addresses or in namespaces
+/// Run a whole cluster on this machine, as processes or in Docker
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     #[command(after_help = "Examples:\n  \
+        musterctl cluster create --provider docker --image muster-node.tar    then: kubectl get nodes\n  \
         musterctl cluster create --control-planes 3 --workers 2\n  \
         musterctl cluster create --kubernetes /opt/kubernetes    as root; then: musterctl kubeconfig")]
     Create(create::Create),

@@ -1,23 +1,20 @@
-//! Runs the nodes of a local cluster until it is healthy. If it does not become so, or the command is
-//! interrupted, the processes that were started are stopped.
+//! Runs the nodes of a local cluster until it is healthy, with a line of progress for each.
 
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_messages::operator::member::State;
-use muster_messages::operator::{KubernetesNode, KubernetesStatusRequest, Member};
-use muster_types::Role;
+use muster_messages::operator::{KubernetesStatusRequest, StatusRequest};
 use muster_types::error::chain;
-use muster_types::text::sanitize_within;
+use muster_types::{NodeName, Role};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::error::LocalError;
+use super::readiness::{NodeReports, Problem};
 use crate::cli::failure::summary;
 use crate::cli::health::HealthView;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::CallIdempotency::Idempotent;
+use crate::client::{ApiClient, CallError};
 use crate::context::ContextStore;
-use crate::files;
-use crate::local::{ClusterRecord, LocalClusterNode, NodePrograms, ProcessIdentity, last_log_line};
+use crate::local::{ClusterRecord, LocalCluster, LocalClusterNode};
 use crate::output::ProgressDisplay;
 use crate::signals::TerminationSignals;
 
@@ -30,242 +27,217 @@ const KUBERNETES_TIMEOUT: Duration = Duration::from_mins(10);
 /// Timeout of one health check. Short, so that a node that exited is noticed soon.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Bytes of a problem in a line of progress: two lines of a terminal. The error at the time limit has all of it.
-const MAX_PROGRESS: usize = 200;
-
 /// Interval between two health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The same with Kubernetes, whose start needs the CPU.
+const KUBERNETES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time after which a step's line shows its reason.
+const SLOW_STEP: Duration = Duration::from_secs(30);
 
 /// Time for which the cluster may not say whether a node that has exited is a member.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Subject of a problem of no single node.
+const CLUSTER: &str = "cluster";
+
+/// Step of a node about which nothing is known yet.
+const STARTING: &str = "starting";
+
 /// Returns the time limit for a cluster to become healthy.
-pub(super) fn healthy_timeout(given: Option<Duration>, has_kubernetes: bool) -> Duration {
-    given.unwrap_or(if has_kubernetes { KUBERNETES_TIMEOUT } else { HEALTHY_TIMEOUT })
+pub(super) fn healthy_timeout(given: Option<Duration>, record: &ClusterRecord) -> Duration {
+    given.unwrap_or(if record.has_kubernetes() { KUBERNETES_TIMEOUT } else { HEALTHY_TIMEOUT })
 }
 
-/// Starts the nodes that do not run, and waits until the cluster is healthy. Returns how many it
-/// started, without those that were removed from the cluster. If it fails, it stops them again.
+/// Starts the nodes that do not run, and waits until the cluster is healthy or a signal arrives. `started` gets the
+/// nodes that it has tried to start. The error is text for the operator.
 pub(super) async fn run_until_healthy(
-    programs: &NodePrograms,
-    directory: &Path,
-    record: &mut ClusterRecord,
-    (store, deadline): (&ContextStore, Instant),
-) -> Result<usize, LocalError> {
-    let (mut progress, mut started) = (ProgressDisplay::new(), Vec::new());
+    cluster: &mut LocalCluster,
+    (store, timeout): (&ContextStore, Duration),
+    started: &mut Vec<NodeName>,
+) -> Result<(), String> {
+    let mut lines = NodeLines { display: ProgressDisplay::new(), steps: BTreeMap::new() };
     let mut signals = TerminationSignals::install();
+    let deadline = Instant::now() + timeout;
     let outcome = tokio::select! {
         biased;
         signal = signals.next() => Err(format!("interrupted by {signal}")),
-        outcome = bring_up(
-            programs,
-            directory,
-            record,
-            (store, deadline),
-            (&mut progress, &mut started),
-        ) => outcome,
+        outcome = async {
+            let has_run = cluster.has_run();
+            start_nodes(cluster, &mut lines, started).await?;
+            wait(cluster, has_run, (store, deadline), &mut lines).await
+        } => outcome,
     };
-    progress.finish();
-    let number = started.iter().filter(|process| process.is_alive()).count();
-    if let Err(why) = outcome {
-        record.stop_nodes(started).await?;
-        return Err(LocalError::NotHealthy {
-            name: record.name.clone(),
-            why,
-            logs: logs(directory),
-        });
+    lines.display.finish();
+    outcome
+}
+
+/// The progress of a start.
+struct NodeLines {
+    display: ProgressDisplay,
+    /// The step of each subject, and its begin.
+    steps: BTreeMap<String, (String, Instant)>,
+}
+
+impl NodeLines {
+    fn show(&mut self, problem: &Problem) {
+        let Problem { subject, step, .. } = problem;
+        let known = self.steps.get(subject).filter(|(known, _)| known == step);
+        let since = known.map_or_else(Instant::now, |(_, since)| *since);
+        self.steps.insert(subject.clone(), (step.clone(), since));
+        self.display.update_keyed(subject, step, &problem.line(since.elapsed() > SLOW_STEP));
     }
-    Ok(number)
-}
 
-/// Log files of all nodes, as a glob pattern.
-fn logs(directory: &Path) -> String {
-    directory.join("*/musterd.log").display().to_string()
-}
-
-/// Starts every node that does not run, and waits until the cluster is healthy. The error is text for
-/// the operator. `started` gets the processes that it started.
-async fn bring_up(
-    programs: &NodePrograms,
-    directory: &Path,
-    record: &mut ClusterRecord,
-    (store, deadline): (&ContextStore, Instant),
-    (progress, started): (&mut ProgressDisplay, &mut Vec<ProcessIdentity>),
-) -> Result<(), String> {
-    let has_run = record.nodes.iter().all(|node| node.process.is_some());
-    record.start_network(directory).await.map_err(|e| chain(&e))?;
-    for index in 0..record.nodes.len() {
-        let node = &mut record.nodes[index];
-        if node.is_running() {
-            continue;
+    /// Shows the outcome of a check in which the nodes have answered.
+    fn show_all(&mut self, record: &ClusterRecord, exited: &[NodeName], problems: &[Problem]) {
+        for LocalClusterNode { name, .. } in &record.nodes {
+            if problems.iter().all(|problem| problem.subject != name.as_str()) {
+                let step = if exited.contains(name) { "removed" } else { "ready" };
+                self.show(&Problem::new(name.as_str(), step, ""));
+            }
         }
-        let log = files::open_log(&node.log(directory)).map_err(|e| chain(&e))?;
-        let machines = record.kubernetes.as_ref();
-        let process = node.start(programs, machines, directory, &log).map_err(|e| chain(&e))?;
-        progress.update(
-            node.name.as_str(),
-            &format!("started on {} as process {}", node.address, process.pid),
-        );
-        started.push(process.clone());
-        node.process = Some(process);
-        // At once, so that `destroy` finds the process even if this program is killed.
-        record.write(directory).map_err(|e| chain(&e))?;
+        for problem in problems {
+            self.show(problem);
+        }
+        let nodes = record.nodes.iter().map(|node| node.name.as_str());
+        let subjects: Vec<_> = nodes.chain(problems.iter().map(|one| &*one.subject)).collect();
+        self.display.keep_only(&subjects);
     }
+}
+
+async fn start_nodes(
+    cluster: &mut LocalCluster,
+    lines: &mut NodeLines,
+    started: &mut Vec<NodeName>,
+) -> Result<(), String> {
+    cluster.start_network().await.map_err(|e| chain(&e))?;
+    let (_, stopped) = cluster.running().map_err(|e| chain(&e))?;
+    for index in 0..cluster.record.nodes.len() {
+        let name = cluster.record.nodes[index].name.clone();
+        if stopped.contains(&name) {
+            lines.show(&Problem::new(name.as_str(), STARTING, ""));
+            started.push(name);
+            cluster.start_node(index).map_err(|e| chain(&e))?;
+            // A start blocks. This lets a signal through.
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+async fn wait(
+    cluster: &LocalCluster,
+    has_run: bool,
+    (store, deadline): (&ContextStore, Instant),
+    lines: &mut NodeLines,
+) -> Result<(), String> {
+    let record = &cluster.record;
     let context = store.open(Some(&record.name)).map_err(|e| chain(&e))?;
     let mut api = ApiClient::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
-    let mut ticks = interval(CHECK_INTERVAL);
+    let mut ticks =
+        interval(if record.has_kubernetes() { KUBERNETES_INTERVAL } else { CHECK_INTERVAL });
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut unanswered_since = None;
+    let (mut unanswered_since, mut answered) = (None, Instant::now());
     loop {
         ticks.tick().await;
-        let exited: Vec<_> = record.nodes.iter().filter(|node| !node.is_running()).collect();
-        let can_answer =
-            |node: &LocalClusterNode| node.role == Role::ControlPlane && node.is_running();
+        let (running, exited) = cluster.running().map_err(|e| chain(&e))?;
+        let can_answer = |node: &LocalClusterNode| {
+            node.role == Role::ControlPlane && running.contains(&node.name)
+        };
         let failed = if has_run && !exited.is_empty() && record.nodes.iter().any(can_answer) {
             exited_member(&mut api, &exited, &mut unanswered_since).await
         } else {
-            exited.first().copied()
+            exited.first()
         };
-        if let Some(node) = failed {
-            let said = last_log_line(&node.log(directory)).map(|line| format!(": {line}"));
+        if let Some(node) = record.nodes.iter().find(|node| Some(&node.name) == failed) {
+            let said = cluster.last_log_line(node).map(|line| format!(": {line}"));
             return Err(format!("{}: musterd exited{}", node.name, said.unwrap_or_default()));
         }
         let problems = match check_cluster(&mut api, record, &exited).await {
-            Ok(()) => return Ok(()),
-            Err(problems) => problems,
+            Ok(problems) => {
+                answered = Instant::now();
+                lines.show_all(record, &exited, &problems);
+                problems
+            }
+            Err(CallError::NoCluster { nodes, .. }) => {
+                answered = Instant::now();
+                let mut problems = Vec::new();
+                for node in nodes {
+                    let reason = format!("waits for {}", node.waiting_for);
+                    let problem = Problem::new(&node.name, "forming the cluster", reason);
+                    lines.show(&problem);
+                    problems.push(problem);
+                }
+                problems
+            }
+            // Usual while nodes start, so their lines stay.
+            Err(error) => {
+                let problem = Problem::new(CLUSTER, "no answer", summary(&error));
+                if answered.elapsed() > SLOW_STEP {
+                    lines.show(&problem);
+                }
+                vec![problem]
+            }
         };
-        let subjects: Vec<&str> = problems.iter().map(|p| p.subject.as_str()).collect();
-        progress.keep_only(&subjects);
-        for Problem { subject, change_key, text } in &problems {
-            progress.update_keyed(subject, change_key, &shortened(text));
+        if problems.is_empty() {
+            return Ok(());
         }
         if Instant::now() > deadline {
-            let all: Vec<String> =
-                problems.iter().map(|m| format!("{}: {}", m.subject, m.text)).collect();
+            let all: Vec<String> = problems.iter().map(Problem::describe).collect();
             return Err(format!("not healthy in time: {}", all.join("; ")));
         }
     }
 }
 
-fn shortened(text: &str) -> String {
-    let end = if text.len() > MAX_PROGRESS { " …" } else { "" };
-    sanitize_within(text, MAX_PROGRESS) + end
-}
-
 /// Returns a node that has exited although it is a member. One that was removed exits after every start.
 async fn exited_member<'a>(
     api: &mut ApiClient,
-    exited: &[&'a LocalClusterNode],
+    exited: &'a [NodeName],
     unanswered_since: &mut Option<Instant>,
-) -> Option<&'a LocalClusterNode> {
+) -> Option<&'a NodeName> {
     let Ok(reply) = api.list_members().await else {
         let is_late = unanswered_since.get_or_insert_with(Instant::now).elapsed() > MEMBERS_TIMEOUT;
-        return exited.first().copied().filter(|_| is_late);
+        return exited.first().filter(|_| is_late);
     };
     *unanswered_since = None;
-    exited.iter().copied().find(|node| find_member(&reply.members, node).is_some())
+    exited.iter().find(|node| reply.members.iter().any(|member| member.name == node.as_str()))
 }
 
-fn find_member<'a>(members: &'a [Member], node: &LocalClusterNode) -> Option<&'a Member> {
-    members.iter().find(|member| member.name == node.name.as_str())
-}
-
-/// Returns true if the start must wait for this node: it is a member that is not alive, or it may still join.
-fn is_awaited(node: &LocalClusterNode, members: &[Member], exited: &[&LocalClusterNode]) -> bool {
-    find_member(members, node)
-        .map_or_else(|| !exited.contains(&node), |member| member.state() != State::Alive)
-}
-
-/// One reason why the cluster is not healthy yet.
-struct Problem {
-    /// Node that reported it, or `cluster`.
-    subject: String,
-    /// Key of the reason: a plain progress line is repeated only when this changes.
-    change_key: String,
-    text: String,
-}
-
-impl Problem {
-    fn of(subject: impl Into<String>, text: impl Into<String>) -> Self {
-        let (subject, text) = (subject.into(), text.into());
-        Self { subject, change_key: text.clone(), text }
-    }
-}
-
-/// Checks the cluster once. The error lists all reasons why it is not healthy.
+/// Checks the cluster once. Returns all reasons why it is not healthy.
 async fn check_cluster(
     api: &mut ApiClient,
     record: &ClusterRecord,
-    exited: &[&LocalClusterNode],
-) -> Result<(), Vec<Problem>> {
-    let problems_of = |error: CallError| match error {
-        CallError::NoCluster { nodes, .. } => nodes
-            .into_iter()
-            .map(|node| Problem::of(node.name, format!("waits for {}", node.waiting_for)))
-            .collect(),
-        error => {
-            let change_key = error.change_key();
-            vec![Problem { change_key, ..Problem::of("cluster", summary(&error)) }]
-        }
-    };
-    let health = HealthView::from(api.check_health().await.map_err(problems_of)?);
-    if !health.healthy {
-        let names = record.nodes.iter().map(|node| node.name.as_str());
-        let change_key = health.change_key(names);
-        return Err(vec![Problem { change_key, ..Problem::of("cluster", health.failed_checks()) }]);
-    }
-    let reply = api.list_members().await.map_err(problems_of)?;
-    let mut problems: Vec<Problem> = record
-        .nodes
-        .iter()
-        .filter(|node| is_awaited(node, &reply.members, exited))
-        .map(|node| Problem::of(node.name.to_string(), "is not an alive member yet"))
-        .collect();
-    if problems.is_empty() && record.kubernetes.is_some() {
+    exited: &[NodeName],
+) -> Result<Vec<Problem>, CallError> {
+    let members = api.list_members().await?.members;
+    let mut reports = NodeReports { members, ..NodeReports::default() };
+    if record.has_kubernetes() {
         let (what, request) =
             ("ask for the Nodes of Kubernetes", KubernetesStatusRequest::default());
-        let reply =
-            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.kubernetes_status(request).await
-            });
-        problems
-            .extend(reply.await.map_err(problems_of)?.nodes.into_iter().filter_map(node_problem));
+        let reply = api.call(Idempotent, what, request, async |client, request| {
+            client.kubernetes_status(request).await
+        });
+        reports.kubernetes = reply.await?.nodes;
     }
-    if problems.is_empty() { Ok(()) } else { Err(problems) }
-}
-
-/// Returns the reason why a member is no ready Node of Kubernetes.
-fn node_problem(node: KubernetesNode) -> Option<Problem> {
-    let text = match node.object {
-        None => "has no Node in Kubernetes yet".to_owned(),
-        Some(object) => format!("its Node is not ready: {}", object.problem?),
+    let of_nodes = |reports: &NodeReports| -> Vec<_> {
+        let names = record.nodes.iter().map(|node| &node.name);
+        names.filter_map(|name| reports.problem(name, exited.contains(name))).collect()
     };
-    Some(Problem::of(node.name, text))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The bug: while Kubernetes started, `cluster create` printed a dozen lines of 2,000 characters.
-    #[test]
-    fn a_line_of_progress_is_short() {
-        assert_eq!(shortened("waits"), "waits");
-        assert_eq!(shortened(&"x".repeat(2000)), format!("{} …", "x".repeat(MAX_PROGRESS)));
+    let mut of_cluster = None;
+    if of_nodes(&reports).is_empty() {
+        let health = HealthView::from(api.check_health().await?);
+        if health.healthy {
+            return Ok(Vec::new());
+        }
+        of_cluster = Some(Problem::new(CLUSTER, "checking its health", health.failed_checks()));
     }
-
-    /// The bug: `cluster start` failed, because a removed node exits and never is a member again.
-    #[test]
-    fn a_start_does_not_wait_for_a_node_that_was_removed() {
-        let node = LocalClusterNode {
-            name: "worker-1".parse().unwrap(),
-            role: Role::Worker,
-            address: "127.64.0.11".parse().unwrap(),
-            process: None,
-        };
-        let silent = Member { name: "worker-1".to_owned(), ..Member::default() };
-        assert!(!is_awaited(&node, &[], &[&node]));
-        assert!(is_awaited(&node, &[], &[]), "it may still join");
-        assert!(is_awaited(&node, &[silent], &[&node]), "it is a member");
-    }
+    let what = "ask the nodes for their status";
+    let reply = api.call(Idempotent, what, StatusRequest {}, async |client, request| {
+        client.status(request).await
+    });
+    // Only for the reasons.
+    reports.statuses = reply.await.map(|reply| reply.nodes).unwrap_or_default();
+    let problems = of_nodes(&reports);
+    Ok(if problems.is_empty() { Vec::from_iter(of_cluster) } else { problems })
 }

@@ -7,7 +7,6 @@ use clap::Args;
 use muster_types::NodeName;
 use muster_types::text::counted;
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::error::LocalError;
 use super::find::directory;
@@ -15,7 +14,7 @@ use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::ContextStore;
-use crate::local::{ClusterRecord, NodePrograms};
+use crate::local::LocalCluster;
 use crate::output::{Printer, Render, print_notice};
 
 /// Start the nodes of a local cluster that do not run, and wait until it is healthy
@@ -32,26 +31,29 @@ impl Start {
         timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        Ok(out.show(&self.start(store, timeout).await?)?)
+    }
+
+    async fn start(
+        self,
+        store: &ContextStore,
+        timeout: Option<Duration>,
+    ) -> Result<StartView, LocalError> {
         let name = self.name.to_string();
-        let directory = directory(store, &name)?;
-        let programs = NodePrograms::find().map_err(LocalError::from)?;
-        let mut record = ClusterRecord::read(&directory).map_err(LocalError::from)?;
-        let deadline = Instant::now() + healthy_timeout(timeout, record.kubernetes.is_some());
-        if let Some(machines) = &record.kubernetes {
-            machines.check_host(&directory, &[programs.musterd()]).map_err(LocalError::from)?;
+        let mut cluster = LocalCluster::open(directory(store, &name)?)?;
+        cluster.check_startable()?;
+        let (timeout, mut started) = (healthy_timeout(timeout, &cluster.record), Vec::new());
+        if let Err(why) = run_until_healthy(&mut cluster, (store, timeout), &mut started).await {
+            cluster.stop(&started).await?;
+            return Err(LocalError::not_healthy(&cluster, why));
         }
-        record.check_startable(&directory).map_err(LocalError::from)?;
-        let started =
-            run_until_healthy(&programs, &directory, &mut record, (store, deadline)).await?;
-        for node in record.nodes.iter().filter(|node| !node.is_running()) {
-            let log = node.log(&directory);
-            print_notice(&format!(
-                "{} is no member of the cluster, and has exited; see {}",
-                node.name,
-                log.display()
-            ));
+        for node in cluster.running()?.1 {
+            let log = cluster.describe_log(node.as_str());
+            print_notice(&format!("{node} is no member of the cluster, and has exited; see {log}"));
+            started.retain(|other| *other != node);
         }
-        Ok(out.show(&StartView { name, directory, nodes: record.nodes.len(), started })?)
+        let nodes = cluster.record.nodes.len();
+        Ok(StartView { name, directory: cluster.directory, nodes, started: started.len() })
     }
 }
 

@@ -17,13 +17,16 @@ use muster_types::time::whole_millis;
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Value, json};
+use zeroize::Zeroizing;
 
-use self::merge::{Entries, MergeError};
+use self::merge::{Entries, MergeError, has_name, without_cluster};
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{now, rfc3339};
+use crate::context::ClusterContext;
 use crate::files::{self, FileError};
+use crate::local::{ClusterRecord, KubeconfigRecord};
 use crate::output::{Printer, Render};
 
 /// Largest kubeconfig that is read, in bytes.
@@ -82,9 +85,20 @@ impl KubernetesRole {
 
 /// Error of `kubeconfig`. The file is unchanged.
 #[derive(Debug, thiserror::Error)]
-enum KubeconfigError {
+pub(crate) enum KubeconfigError {
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("cannot add the cluster to {}: {why}", path.display())]
     Merge { path: PathBuf, why: MergeError },
+    #[error(
+        "{} already has {name}\n\
+         nothing was changed\n\
+         try: another --name, or `kubectl config delete-context {name}` with delete-cluster and delete-user",
+        path.display()
+    )]
+    NameInUse { path: PathBuf, name: String },
+    #[error("{} is no kubeconfig\nnothing was changed\ntry: repair it, or move it away", .0.display())]
+    Malformed(PathBuf),
     #[error("neither KUBECONFIG nor HOME is set\ntry: musterctl kubeconfig FILE")]
     NoFile,
     #[error("cannot find the paths of musterctl and its context")]
@@ -109,8 +123,37 @@ impl Kubeconfig {
             return Ok(out.raw(self.exec_credential(api).await?.to_string().as_bytes())?);
         }
         let path = self.file.clone().or_else(default_file).ok_or(KubeconfigError::NoFile)?;
+        let (text, view) = self.merge(api, endpoints, &path).await?;
+        if path == Path::new("-") {
+            return Ok(out.raw(text.as_bytes())?);
+        }
+        write(&path, &text)?;
+        Ok(out.show(&view)?)
+    }
+
+    /// The command without options.
+    fn plain() -> Self {
+        Self {
+            file: None,
+            role: KubernetesRole::Admin,
+            ttl: Duration::from_hours(1),
+            embed: false,
+            server: None,
+            name: None,
+            force: false,
+            credential: false,
+        }
+    }
+
+    /// Returns the text of the file with the cluster in it.
+    async fn merge(
+        self,
+        api: &mut ApiClient,
+        endpoints: &[String],
+        path: &Path,
+    ) -> Result<(String, KubeconfigView), CommandFailure> {
         let (reply, key) = self.request(api).await?;
-        if let Some(path) = self.cache_path(api)? {
+        if let Some(path) = self.cache_path(api.context())? {
             // It may be from an authority that a rotation drops. There may be none.
             files::remove(&path).ok();
         }
@@ -120,7 +163,7 @@ impl Kubeconfig {
         } else {
             json!({"exec": self.exec_config(api, endpoints)?})
         };
-        let server = self.server.unwrap_or(reply.server);
+        let server = self.server.or_else(|| published_server(api)).unwrap_or(reply.server);
         let entries = Entries {
             name: self.name.unwrap_or_else(|| {
                 format!("{}@{}", self.role.parts().0, api.context().description.cluster_name)
@@ -128,22 +171,13 @@ impl Kubeconfig {
             cluster: json!({"server": server, "certificate-authority-data": encoded(&reply.authority_pem)}),
             user,
         };
-        let merged = |text: &str| -> Result<String, CommandFailure> {
-            let config = entries
-                .merge_into(text, self.force)
-                .map_err(|why| KubeconfigError::Merge { path: path.clone(), why })?;
-            Ok(serde_saphyr::to_string(&config).map_err(io::Error::other)?)
-        };
-        if path == Path::new("-") {
-            return Ok(out.raw(merged("")?.as_bytes())?);
-        }
-        let text = match files::read(&path, MAX_FILE) {
-            Err(error) if error.is_missing() => merged("")?,
-            known => merged(&known?)?,
-        };
-        write(&path, &text)?;
+        let known = if path == Path::new("-") { Zeroizing::default() } else { read(path)? };
+        let config = entries
+            .merge_into(&known, self.force)
+            .map_err(|why| KubeconfigError::Merge { path: path.to_owned(), why })?;
+        let text = serde_saphyr::to_string(&config).map_err(io::Error::other)?;
         let expires = rfc3339(reply.expires_ms).filter(|_| self.embed);
-        Ok(out.show(&KubeconfigView { file: path, context: entries.name, server, expires })?)
+        Ok((text, KubeconfigView { file: path.to_owned(), context: entries.name, server, expires }))
     }
 
     async fn request(&self, api: &mut ApiClient) -> Result<(KubeconfigReply, KeyPair), CallError> {
@@ -178,8 +212,7 @@ impl Kubeconfig {
     }
 
     /// Returns the file in which the credential is kept.
-    fn cache_path(&self, api: &ApiClient) -> Result<Option<PathBuf>, CommandFailure> {
-        let context = api.context();
+    fn cache_path(&self, context: &ClusterContext) -> Result<Option<PathBuf>, CommandFailure> {
         let inputs = format!(
             "{:?}",
             (
@@ -196,7 +229,7 @@ impl Kubeconfig {
     /// Returns an `ExecCredential`. kubectl asks at each of its runs, and each certificate is an entry of the
     /// audit log. So one is kept for most of its lifetime.
     async fn exec_credential(&self, api: &mut ApiClient) -> Result<Value, CommandFailure> {
-        let path = self.cache_path(api)?;
+        let path = self.cache_path(api.context())?;
         let kept = path.as_ref().and_then(|path| {
             serde_json::from_str::<Value>(&files::read(path, MAX_FILE).ok()?).ok()
         });
@@ -222,6 +255,56 @@ impl Kubeconfig {
             write(&path, &credential.to_string()).ok();
         }
         Ok(credential)
+    }
+}
+
+/// Returns the published URL of the node that has answered, in a local cluster that has such ports.
+fn published_server(api: &ApiClient) -> Option<String> {
+    let all = ClusterRecord::read(api.context().description.local.as_ref()?).ok()?.published();
+    let own = all.iter().find(|(endpoint, _)| endpoint == api.endpoint());
+    own.or(all.first()).map(|(_, server)| server.clone())
+}
+
+/// Returns the kubeconfig for a new local cluster. Fails if the cluster could not be added to it.
+pub(super) fn plan_local(cluster: &str) -> Result<KubeconfigRecord, KubeconfigError> {
+    let path = std::path::absolute(default_file().ok_or(KubeconfigError::NoFile)?)?;
+    let name = format!("{}@{cluster}", KubernetesRole::Admin.parts().0);
+    match has_name(&read(&path)?, &name) {
+        Ok(false) => Ok(KubeconfigRecord { existed: path.symlink_metadata().is_ok(), file: path }),
+        Ok(true) => Err(KubeconfigError::NameInUse { path, name }),
+        Err(_) => Err(KubeconfigError::Malformed(path)),
+    }
+}
+
+/// Adds a new local cluster to a kubeconfig.
+pub(super) async fn add_local(api: &mut ApiClient, path: &Path) -> Result<(), CommandFailure> {
+    let (text, _) = Kubeconfig::plain().merge(api, &[], path).await?;
+    Ok(write(path, &text)?)
+}
+
+/// Removes a local cluster from its kubeconfig, and the credential that kubectl has kept.
+pub(super) fn remove_local(
+    added: &KubeconfigRecord,
+    cluster: &ClusterRecord,
+    context: Option<&ClusterContext>,
+) -> Result<(), KubeconfigError> {
+    let path = &added.file;
+    let servers: Vec<_> = cluster.published().into_iter().map(|(_, server)| server).collect();
+    match without_cluster(&read(path)?, &cluster.name, &servers) {
+        Ok(None) => {}
+        Ok(Some(rest)) if !added.existed && merge::is_empty(&rest) => files::remove(path)?,
+        Ok(Some(rest)) => write(path, &serde_saphyr::to_string(&rest).map_err(io::Error::other)?)?,
+        Err(_) => return Err(KubeconfigError::Malformed(path.clone())),
+    }
+    let cached = context.and_then(|context| Kubeconfig::plain().cache_path(context).ok()?);
+    Ok(cached.map_or(Ok(()), |path| files::remove(&path))?)
+}
+
+/// Reads a kubeconfig. A missing one is empty.
+fn read(path: &Path) -> Result<Zeroizing<String>, FileError> {
+    match files::read(path, MAX_FILE) {
+        Err(error) if error.is_missing() => Ok(Zeroizing::default()),
+        other => other,
     }
 }
 

@@ -1,0 +1,157 @@
+//! A local cluster, whatever runs its nodes. The commands use only this; a new provider is a case in each method.
+
+use std::path::PathBuf;
+
+use muster_types::NodeName;
+
+use super::log::last_log_line;
+use super::program::NodePrograms;
+use super::record::{ClusterRecord, ClusterRecordError, LocalClusterNode, Provider};
+use crate::files;
+
+/// A local cluster whose provider can be used.
+#[derive(Debug)]
+pub(crate) struct LocalCluster {
+    pub(crate) directory: PathBuf,
+    pub(crate) record: ClusterRecord,
+    /// Only its files exist yet.
+    is_new: bool,
+}
+
+impl LocalCluster {
+    /// Returns a cluster whose files have just been written.
+    pub(crate) fn new(directory: PathBuf, record: ClusterRecord) -> Self {
+        Self { directory, record, is_new: true }
+    }
+
+    pub(crate) fn open(directory: PathBuf) -> Result<Self, ClusterRecordError> {
+        let record = ClusterRecord::read(&directory)?;
+        match record.provider() {
+            Provider::Process => {}
+            Provider::Docker(docker) => docker.check_engine()?,
+        }
+        Ok(Self { directory, record, is_new: false })
+    }
+
+    /// Returns true if all nodes have been started before.
+    pub(crate) fn has_run(&self) -> bool {
+        match self.record.provider() {
+            Provider::Process => self.record.nodes.iter().all(|node| node.process.is_some()),
+            Provider::Docker(_) => !self.is_new,
+        }
+    }
+
+    /// Returns the nodes that run, and the others.
+    pub(crate) fn running(&self) -> Result<(Vec<NodeName>, Vec<NodeName>), ClusterRecordError> {
+        let nodes = self.record.nodes.iter();
+        let (running, stopped): (Vec<_>, Vec<_>) = match self.record.provider() {
+            Provider::Process => nodes.partition(|node| node.is_running()),
+            Provider::Docker(docker) => {
+                let containers = docker.running()?;
+                nodes.partition(|node| containers.contains(&docker.container(&node.name)))
+            }
+        };
+        let names = |nodes: Vec<&LocalClusterNode>| nodes.iter().map(|n| n.name.clone()).collect();
+        Ok((names(running), names(stopped)))
+    }
+
+    /// Fails if the nodes that do not run cannot be started. Changes nothing.
+    pub(crate) fn check_startable(&self) -> Result<(), ClusterRecordError> {
+        match self.record.provider() {
+            Provider::Process => {
+                let programs = NodePrograms::find()?;
+                if let Some(machines) = &self.record.kubernetes {
+                    machines.check_host(&self.directory, &[programs.musterd()])?;
+                }
+                self.record.check_startable(&self.directory)
+            }
+            Provider::Docker(docker) => Ok(docker.check_startable(&self.running()?.1)?),
+        }
+    }
+
+    /// Creates the network if it does not exist.
+    pub(crate) async fn start_network(&mut self) -> Result<(), ClusterRecordError> {
+        match self.record.provider() {
+            Provider::Process => self.record.start_network(&self.directory).await,
+            Provider::Docker(docker) if self.is_new => {
+                Ok(docker.create_network(self.record.address_block(&self.directory)?)?)
+            }
+            Provider::Docker(_) => Ok(()),
+        }
+    }
+
+    /// Starts the node at this index of the record.
+    pub(crate) fn start_node(&mut self, index: usize) -> Result<(), ClusterRecordError> {
+        let (directory, node) = (&self.directory, &self.record.nodes[index]);
+        match self.record.provider() {
+            Provider::Process => {
+                let log = files::open_log(&node.log(directory))?;
+                let machines = self.record.kubernetes.as_ref();
+                let process = node.start(&NodePrograms::find()?, machines, directory, &log)?;
+                self.record.nodes[index].process = Some(process);
+                // At once, so that `destroy` finds the process even if this program is killed.
+                self.record.write(directory)
+            }
+            Provider::Docker(docker) => {
+                if self.is_new {
+                    let config = directory.join("node.yaml");
+                    docker.create_container(&node.name, node.address, &config)?;
+                }
+                Ok(docker.start(&node.name)?)
+            }
+        }
+    }
+
+    /// Stops these nodes concurrently. Returns how many were still running.
+    pub(crate) async fn stop(&self, names: &[NodeName]) -> Result<usize, ClusterRecordError> {
+        match self.record.provider() {
+            Provider::Process => {
+                let nodes = self.record.nodes.iter().filter(|node| names.contains(&node.name));
+                let processes = nodes.filter_map(|node| node.process.clone()).collect();
+                Ok(self.record.stop_nodes(processes).await?)
+            }
+            Provider::Docker(docker) => Ok(docker.stop(names)?),
+        }
+    }
+
+    /// Ends the nodes for good, and removes what they have outside of the directory. Returns how many were running.
+    pub(crate) async fn discard(&self) -> Result<usize, ClusterRecordError> {
+        match self.record.provider() {
+            Provider::Process => Ok(self.record.discard().await?),
+            Provider::Docker(docker) => Ok(docker.remove()?),
+        }
+    }
+
+    pub(crate) fn last_log_line(&self, node: &LocalClusterNode) -> Option<String> {
+        match self.record.provider() {
+            Provider::Process => last_log_line(&node.log(&self.directory)),
+            Provider::Docker(docker) => docker.last_log_line(&node.name),
+        }
+    }
+
+    /// Says where the log of a node is. `node` may be `*`.
+    pub(crate) fn describe_log(&self, node: &str) -> String {
+        match self.record.provider() {
+            Provider::Process => {
+                self.directory.join(node).join("musterd.log").display().to_string()
+            }
+            Provider::Docker(docker) => {
+                format!("`docker logs {}-{}`", docker.network, node.replace('*', "NODE"))
+            }
+        }
+    }
+
+    /// Formats a number of nodes as the things that they are on this machine.
+    pub(crate) fn count(&self, number: usize) -> String {
+        let (one, many) = self.nouns();
+        format!("{number} {}", if number == 1 { one } else { many })
+    }
+
+    /// What a node is on this machine, in the singular and the plural.
+    pub(crate) fn nouns(&self) -> (&'static str, &'static str) {
+        match self.record.provider() {
+            Provider::Process => ("process", "processes"),
+            Provider::Docker(_) => ("container", "containers"),
+        }
+    }
+}
