@@ -34,6 +34,8 @@ script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
 script download serial '' 'the download of Kubernetes from a local mirror' tests/download.sh
 script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
+script demo-docker serial 'binaries' 'the demo with Kubernetes in Docker' 'deploy/demo.sh --docker --check'
+script docker serial 'binaries' 'local clusters in Docker: bad input, interruptions, network' tests/docker.sh
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
 tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, one node at a time, no lost write, upgrades' \
   "$(e2e formation second_cluster::)" \

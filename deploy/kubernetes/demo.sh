@@ -20,10 +20,8 @@ cleanup() {
 }
 trap cleanup EXIT
 
-show() {
-  printf '\n\033[1m%s\033[0m\n' "$*"
-  "$@"
-}
+# shellcheck source=deploy/show.sh
+. deploy/show.sh
 
 # Prints each kind of thing that the cluster has on this machine. Only a process or a mount keeps a namespace.
 traces() {
@@ -52,9 +50,7 @@ mapfile -t machines < <(musterctl cluster show -o json | grep -Po '"pid": *\K\d+
 show musterctl kubeconfig
 show kubectl wait --for=condition=Ready --timeout=5m node/{cp-1,cp-2,cp-3,worker-1}
 show kubectl get nodes
-show kubectl apply -f deploy/kubernetes/web.yaml
-show kubectl rollout status --timeout=5m deployment/web
-show kubectl exec deployment/web -- timeout 120 sh -c 'until timeout 5 wget -qO- http://web/hostname; do sleep 1; done'
+show_web
 
 if [[ $check ]]; then
   expect_traces 'processes links cgroups files'
