@@ -25,6 +25,7 @@ rm -rf dev/* etc/{apt,hostname,resolv.conf} var/cache/* var/lib/apt usr/share/{i
 find usr/share/doc -type f ! -name copyright -delete
 find . -type f -perm /6000 -exec chmod ug-s {} +
 # The rest is what the packages' scripts would do.
+chmod 1777 tmp var/tmp # only root unpacks them so
 mkdir -p etc/{muster,ssl/certs}
 cat usr/share/ca-certificates/mozilla/*.crt >etc/ssl/certs/ca-certificates.crt
 echo 'root:x:0:0:root:/root:/bin/bash' >etc/passwd

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use muster_config::SecretText;
+use muster_config::{BUNDLED, SecretText};
 use muster_pki::encryption_key::EncryptionKey;
 use muster_types::error::chain;
 use muster_types::text::counted;
@@ -28,9 +28,6 @@ use crate::local::{
     find_block, routes,
 };
 use crate::output::{Printer, Render};
-
-/// The components in the node image.
-const IMAGE_PROGRAMS: &str = "/usr/lib/muster";
 
 /// Start a cluster on this machine and wait until it is healthy
 #[derive(Debug, Args)]
@@ -231,7 +228,7 @@ impl Create {
         };
         let docker = DockerRecord::plan(&engine, &options)?;
         let record = ClusterRecord::new(cluster, block, nodes, None).in_docker(docker, kubeconfig);
-        let plan = plan_cluster(&record, self.control_planes, Some(IMAGE_PROGRAMS));
+        let plan = plan_cluster(&record, self.control_planes, Some(BUNDLED));
         Ok((record, plan))
     }
 }

@@ -66,7 +66,9 @@ pub(crate) enum LocalError {
         "{why}\nthe cluster was not removed: {reason}\ntry: `musterctl cluster destroy {name}`"
     )]
     NotRemoved { name: String, why: String, reason: String },
-    #[error("cluster {name} is healthy and running, but not in the kubeconfig: {reason}")]
+    #[error(
+        "cluster {name} is healthy and running, but not in the kubeconfig (`musterctl kubeconfig` adds it): {reason}"
+    )]
     NoKubeconfig { name: String, reason: String },
     #[error(
         "cluster {name} is healthy and running, but its context is not the current one \

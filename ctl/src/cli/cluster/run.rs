@@ -97,6 +97,11 @@ impl NodeLines {
                 self.show(&Problem::new(name.as_str(), step, ""));
             }
         }
+        self.show_problems(record, problems);
+    }
+
+    /// Shows these problems. The other nodes keep their lines.
+    fn show_problems(&mut self, record: &ClusterRecord, problems: &[Problem]) {
         for problem in problems {
             self.show(problem);
         }
@@ -162,13 +167,12 @@ async fn wait(
             }
             Err(CallError::NoCluster { nodes, .. }) => {
                 answered = Instant::now();
-                let mut problems = Vec::new();
-                for node in nodes {
+                let problems = nodes.into_iter().map(|node| {
                     let reason = format!("waits for {}", node.waiting_for);
-                    let problem = Problem::new(&node.name, "forming the cluster", reason);
-                    lines.show(&problem);
-                    problems.push(problem);
-                }
+                    Problem::new(&node.name, "forming the cluster", reason)
+                });
+                let problems: Vec<_> = problems.collect();
+                lines.show_problems(record, &problems);
                 problems
             }
             // Usual while nodes start, so their lines stay.

@@ -38,7 +38,9 @@ pub(crate) enum DockerError {
     NoImage(String),
     #[error("cannot use {image}: {why}\ntry: --image with the node image of a release of Muster")]
     WrongImage { image: String, why: String },
-    #[error("Docker already has a {kind} {name}\nnothing was changed\ntry: another --name")]
+    #[error(
+        "Docker already has a {kind} {name}\nnothing was changed\ntry: another --name, or `docker {kind} rm {name}` if it is left over"
+    )]
     NameInUse { kind: &'static str, name: String },
     #[error(
         "cannot publish port {port} of 127.0.0.1 for {container}: {reason}\n\
