@@ -9,7 +9,7 @@ use data_encoding::HEXLOWER;
 use muster_types::text::sanitize;
 use ring::digest::{Algorithm, Context, SHA256, SHA512};
 
-use super::ComponentError;
+use super::error::ComponentError;
 use super::list::{Component, Download};
 use crate::files::FileError;
 

@@ -2,6 +2,7 @@
 
 mod binary;
 mod download;
+mod error;
 pub(crate) mod list;
 mod unpack;
 
@@ -15,6 +16,7 @@ use muster_release::{Architecture, ComponentName};
 use serde::{Deserialize, Serialize};
 
 use self::download::VerifiedFile;
+pub(crate) use self::error::ComponentError;
 use self::list::Component;
 use crate::files::FileError;
 
@@ -29,27 +31,6 @@ const STAGING: &str = ".fetch";
 
 /// Directory whose lock guards the cache. The cache itself may be the directory to fill, which is locked already.
 const CACHE_LOCK: &str = "lock";
-
-/// Error of fetching components.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ComponentError {
-    #[error(transparent)]
-    File(#[from] FileError),
-    #[error("cannot run curl: {0}\ntry: install it (Debian: apt install curl)")]
-    NoCurl(io::Error),
-    #[error(
-        "cannot download {name}; nothing was changed\n  {}\n\
-         try: the command again, another source with --from, or copy the file to {}",
-        failures.join("\n  "), cached.display()
-    )]
-    Download { name: ComponentName, failures: Vec<String>, cached: PathBuf },
-    #[error(
-        "cannot use the download of {0}: {1}; nothing was changed\ntry: correct its entry in the list"
-    )]
-    Unusable(ComponentName, io::Error),
-    #[error("cannot write {}: {}\ntry: another directory, another user, or free some space", .0.display(), .1)]
-    Write(PathBuf, io::Error),
-}
 
 /// An entry of `components.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

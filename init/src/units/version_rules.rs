@@ -9,7 +9,7 @@ const fn v(major: u32, minor: u32, patch: u32) -> ProgramVersion {
 }
 
 /// The patch version that all members need before the next minor version. 3.4 has none.
-/// Source: `upgrade_3_6.md` and `upgrade_3_7.md` of <https://github.com/etcd-io/website>.
+/// Source: the upgrade guides for 3.6 and 3.7 in <https://github.com/etcd-io/website>.
 const ETCD_BEFORE_NEXT_MINOR: [ProgramVersion; 2] = [v(3, 5, 32), v(3, 6, 11)];
 
 /// A member that is killed may lose committed writes (etcd issue 13766).
@@ -24,7 +24,7 @@ const ETCD_FOR_KUBERNETES: ProgramVersion = v(3, 5, 24);
 
 /// For each minor version of Kubernetes, the first patch version of each recommended containerd. A containerd that is
 /// newer than all of a row is accepted. The last row also applies to later versions of Kubernetes.
-/// Source: "Kubernetes Support" in `RELEASES.md` of <https://github.com/containerd/containerd>.
+/// Source: "Kubernetes Support" in <https://github.com/containerd/containerd/blob/main/RELEASES.md>.
 const CONTAINERD_FOR_KUBERNETES: [(u32, &[ProgramVersion]); 8] = [
     (26, &[v(1, 6, 15), v(1, 7, 0)]),
     (30, &[v(1, 6, 28), v(1, 7, 13), v(2, 0, 0)]),

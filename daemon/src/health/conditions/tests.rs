@@ -258,7 +258,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
     };
     let sound = HealthInputs {
         nodes: vec![node(0, 4 << 30), node(5_000, 4 << 30)],
-        etcd: Some(vec![member(1, 6 << 30, "3.4.23"), member(900, 1, "")]),
+        etcd: Some(vec![member(1, 6 << 30, "3.5.30"), member(900, 1, "")]),
         probes: listed("node-1"),
         ..inputs(&replica.state)
     };
@@ -275,7 +275,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
     };
     let unsound = HealthInputs {
         nodes: vec![old, node(5_000, 4 << 30)],
-        etcd: Some(vec![member(1, 7 << 30, "3.4.23"), member(5_000, 1, "3.5.2")]),
+        etcd: Some(vec![member(1, 7 << 30, "3.4.23"), member(5_000, 1, "3.5.16")]),
         probes: listed("other"),
         now: replica.state.now().saturating_add(Duration::from_hours(3_600 * 24)),
         cordoned: ["node-1".parse().unwrap()].into(),
