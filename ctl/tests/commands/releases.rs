@@ -68,6 +68,40 @@ fn a_release_is_built_signed_and_verified_without_a_cluster() {
 }
 
 #[test]
+fn a_complete_release_fits_the_manifest_of_released_versions_and_is_reproducible() {
+    let user = TestUser::new();
+    programs(&user);
+    let write = |name: &str| std::fs::write(user.path("dist").join(name), name).unwrap();
+    let build =
+        |file| user.run(&["release", "build", "dist", file, "--kubernetes-version", "1.34.3"]);
+    let runtime =
+        "containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap";
+    "musterctl muster-init etcdutl images.tar containerd".split(' ').for_each(write);
+    muster_types::kubernetes::PROGRAMS.into_iter().for_each(write);
+    assert!(build(FILE).failure(1).contains("has containerd without containerd-shim-runc-v2, ctr"));
+    assert!(!user.path(FILE).exists());
+
+    runtime.split(' ').for_each(write);
+    assert!(ok(&build(FILE)).contains("runtime/runc"));
+    ok(&build("again"));
+    assert!(run(&user, "cmp", &[FILE, "again"]).0);
+    assert!(run(&user, "tar", &["-xf", FILE, "manifest.json", "runtime", "muster-init"]).0);
+    let listed = run(&user, "tar", &["-tf", "runtime"]).1;
+    assert_eq!(listed.trim().replace('\n', " "), runtime);
+    let read = |name| std::fs::read(user.path(name)).unwrap();
+    let manifest = muster_release::ReleaseManifest::parse(&read("manifest.json")).unwrap();
+    assert_eq!(manifest.components().len(), 12);
+    let (archive, packed) = (read("runtime"), &manifest.component("runtime").unwrap().packed);
+    assert_eq!(packed.len(), 9);
+    for program in packed {
+        let [offset, size] = [program.offset, program.size].map(|n| usize::try_from(n).unwrap());
+        let bytes = &archive[offset..][..size];
+        assert_eq!(bytes, program.name.as_str().as_bytes());
+        assert_eq!(muster_release::Digest::of(bytes), program.digest);
+    }
+}
+
+#[test]
 fn a_stock_minisign_verifies_a_release() {
     let user = TestUser::new();
     let public = build(&user);

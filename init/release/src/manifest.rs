@@ -29,6 +29,10 @@ const MUSTERD: &str = "musterd";
 /// The component that is no program: an archive of container images.
 pub const IMAGES: &str = "images";
 
+/// The component that packs the container runtime and the CNI plugins. Released versions read no manifest with more
+/// than [`MAX_COMPONENTS`] components.
+pub const RUNTIME: &str = "runtime";
+
 /// The contents of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -58,6 +62,20 @@ pub struct ReleaseComponent {
     pub digest: Digest,
     /// Digests of its pieces of [`CHUNK`] bytes.
     chunks: Vec<Digest>,
+    /// The programs inside it, if it is an archive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub packed: Vec<PackedProgram>,
+}
+
+/// A range of a component's bytes that is a program. A node copies the range, and parses no archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackedProgram {
+    pub name: ComponentName,
+    /// Position in the component, in bytes.
+    pub offset: u64,
+    /// Size in bytes.
+    pub size: u64,
+    pub digest: Digest,
 }
 
 /// A chunk of a release: its place and the digest of its bytes.
@@ -119,7 +137,7 @@ impl ReleaseComponent {
     /// Describes a program whose bytes have passed the hasher.
     pub fn new(name: ComponentName, hasher: ChunkHasher) -> Self {
         let (size, digest, chunks) = hasher.finish();
-        Self { name, size, digest, chunks }
+        Self { name, size, digest, chunks, packed: Vec::new() }
     }
 
     /// Returns the chunks in their order.
@@ -218,6 +236,9 @@ impl ReleaseManifest {
                 return Some(format!("the number of chunks of {name} does not fit its size"));
             }
         }
+        if let Some(problem) = self.packing_problem(names.clone()) {
+            return Some(problem);
+        }
         if !names.contains(MUSTERD) && !self.is_of_images() {
             return Some(format!("it has no {MUSTERD}"));
         }
@@ -229,6 +250,22 @@ impl ReleaseManifest {
             });
         }
         (self.size() > MAX_SIZE).then(|| format!("its programs have more than {MAX_SIZE} bytes"))
+    }
+
+    /// Returns the first rule that a packed program breaks. `names`: those of the components.
+    fn packing_problem<'a>(&'a self, mut names: BTreeSet<&'a str>) -> Option<String> {
+        for component in &self.components {
+            for PackedProgram { name, offset, size, .. } in &component.packed {
+                if !names.insert(name.as_str()) {
+                    return Some(format!("it has {name} twice"));
+                }
+                if *size == 0 || offset.saturating_add(*size) > component.size {
+                    return Some(format!("{name} is empty, or not within {}", component.name));
+                }
+            }
+        }
+        let packed = names.len() - self.components.len();
+        (packed > MAX_COMPONENTS).then(|| format!("it packs more than {MAX_COMPONENTS} programs"))
     }
 
     /// Returns the bytes of all programs.
@@ -357,6 +394,7 @@ mod tests {
         let good: Value = serde_json::from_slice(&manifest(&PROGRAMS).to_bytes().unwrap()).unwrap();
         let digest = Digest::of(b"").to_string();
         let long = format!("1.0.0-{}", "x".repeat(60));
+        let packed = |name: &str, offset: u64| json!([{"name": name, "offset": offset, "size": 2, "digest": digest}]);
         for (field, value, reason) in [
             ("/components", json!([]), "no musterd"),
             ("/components/0/name", json!("../musterd"), "lower-case letters"),
@@ -366,6 +404,10 @@ mod tests {
             ("/components/0/size", json!(CHUNK + 1), "does not fit its size"),
             ("/components/0/chunks", json!([digest, digest]), "does not fit its size"),
             ("/components/0/digest", json!("00"), "64 lower-case"),
+            ("/components/0/packed", packed("../runc", 0), "lower-case letters"),
+            ("/components/0/packed", packed("musterctl", 0), "musterctl twice"),
+            ("/components/0/packed", packed("runc", 9), "not within musterd"),
+            ("/components/0/packed", packed("runc", u64::MAX), "not within musterd"),
             ("/version", json!("1.0"), "minor version"),
             ("/version", json!(long), "more than 64 bytes"),
             ("/blocked", json!(vec!["1.0.0"; 65]), "more than 64 versions"),
@@ -373,6 +415,7 @@ mod tests {
             ("/format", json!(2), "written by a newer Muster"),
         ] {
             let mut changed = good.clone();
+            changed["components"][0]["packed"] = packed("runc", 8);
             match changed.pointer_mut(field) {
                 Some(field) => *field = value,
                 None => changed[field.trim_start_matches('/')] = value,
@@ -396,6 +439,7 @@ mod tests {
             size,
             digest: Digest::of(b""),
             chunks: chunks.clone(),
+            packed: Vec::new(),
         };
         let mut largest = manifest(&PROGRAMS);
         largest.components = (0..MAX_COMPONENTS).map(component).collect();

@@ -8,27 +8,28 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_release::{
-    Architecture, CHUNK, ChunkHasher, IMAGES, ReleaseComponent, ReleaseManifest, SignedManifest,
-    Version, write_archive,
+    Architecture, CHUNK, ChunkHasher, IMAGES, RUNTIME, ReleaseComponent, ReleaseManifest,
+    SignedManifest, Version, write_archive,
 };
 use muster_types::{FeatureLevel, kubernetes};
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::error::ReleaseError;
+use super::runtime;
 use super::view::ReleaseView;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::files::PendingUserFile;
 use crate::output::Printer;
 
-/// Programs that a release can have, apart from those of Kubernetes. The first one is required.
-const PROGRAMS: [&str; 3] = ["musterd", "musterctl", "etcd"];
+/// Programs that a release can have, apart from those of Kubernetes and its runtime. The first one is required.
+const PROGRAMS: [&str; 5] = ["musterd", "musterctl", "muster-init", "etcd", "etcdutl"];
 
 /// Time limit for `--version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Build the release FILE from DIR: musterd, and musterctl, etcd, Kubernetes and images.tar if they are there
+/// Build the release FILE from DIR: musterd, and any of musterctl, muster-init, etcd, Kubernetes, containerd, runc, CNI plugins, catatonit and images.tar
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl release build dist muster-0.2.0.release\n  \
@@ -70,9 +71,10 @@ impl Build {
             return Err(ReleaseError::NoMusterd(directory.clone()).into());
         }
         let pending = PendingUserFile::create(file)?;
-        let images = path_of(directory, IMAGES);
+        let images = directory.join(IMAGES).with_extension("tar");
         let present: Vec<_> = paths.iter().chain([&images]).filter(|path| path.is_file()).collect();
-        let architecture = architecture(&present)?;
+        let to_pack = runtime::find(directory)?;
+        let architecture = architecture(&[present.clone(), to_pack.iter().collect()].concat())?;
         let (mut version, feature_level) = self.version(&paths[0]).await?;
         let kubernetes = self.kubernetes(&paths[PROGRAMS.len()..]).await?;
         if let (Some(kubernetes), None) = (&kubernetes, &self.release_version) {
@@ -84,16 +86,28 @@ impl Build {
             (None, 1.., 0) => return Err(ReleaseError::NoUpgradeFrom(version).into()),
             (None, major, minor) => Version::new(major, minor.saturating_sub(1), 0),
         };
-        let components = present.iter().map(|path| describe(path)).collect::<Result<_, _>>()?;
+        let (mut components, mut sources) = (Vec::new(), Vec::new());
+        for path in present {
+            let name = path.file_stem().unwrap_or_default().to_string_lossy();
+            components.push(describe(&name, path)?);
+            sources.push(path.as_path());
+        }
+        let packed = (!to_pack.is_empty()).then(|| runtime::pack(&to_pack, file)).transpose()?;
+        if let Some((archive, programs)) = &packed {
+            let mut component = describe(RUNTIME, archive.path())?;
+            component.packed.clone_from(programs);
+            components.push(component);
+            sources.push(archive.path());
+        }
         let of = (version, architecture);
         let mut manifest = ReleaseManifest::new(of, feature_level, upgrade_from, components);
         manifest.blocked.clone_from(block);
         manifest.kubernetes = kubernetes;
         let signed = SignedManifest::unsigned(manifest).map_err(ReleaseError::Manifest)?;
-        let mut program: Option<File> = None;
+        let (mut sources, mut program) = (sources.into_iter(), None);
         let read = |chunk: &muster_release::ReleaseChunk<'_>, bytes: &mut Vec<u8>| {
             if chunk.offset == 0 {
-                program = Some(File::open(path_of(directory, chunk.component.name.as_str()))?);
+                program = sources.next().map(File::open).transpose()?;
             }
             let program = program.as_mut().ok_or(io::ErrorKind::NotFound)?;
             program.take(CHUNK as u64).read_to_end(bytes).map(drop)
@@ -138,11 +152,6 @@ impl Build {
     }
 }
 
-/// Returns the file of a component.
-fn path_of(directory: &Path, component: &str) -> PathBuf {
-    directory.join(component).with_extension(if component == IMAGES { "tar" } else { "" })
-}
-
 /// Returns the output of `--version`.
 async fn printed_version(program: &Path) -> Result<String, String> {
     // A name without a directory would be searched in PATH.
@@ -182,7 +191,7 @@ fn architecture(programs: &[&PathBuf]) -> Result<Architecture, ReleaseError> {
 }
 
 /// Computes the digests of a program.
-fn describe(path: &Path) -> Result<ReleaseComponent, ReleaseError> {
+fn describe(name: &str, path: &Path) -> Result<ReleaseComponent, ReleaseError> {
     let failed = ReleaseError::read(path);
     let mut file = File::open(path).map_err(&failed)?;
     let (mut hasher, mut buffer) = (ChunkHasher::default(), vec![0; CHUNK]);
@@ -192,7 +201,6 @@ fn describe(path: &Path) -> Result<ReleaseComponent, ReleaseError> {
             len => hasher.update(&buffer[..len]),
         }
     }
-    let name = path.file_stem().unwrap_or_default().to_string_lossy();
     Ok(ReleaseComponent::new(name.parse().expect("one of the programs"), hasher))
 }
 

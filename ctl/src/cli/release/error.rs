@@ -20,6 +20,14 @@ pub(super) enum ReleaseError {
     Read { path: PathBuf, source: io::Error },
     #[error("{} has no musterd\ntry: the directory of the built programs, such as target/release", .0.display())]
     NoMusterd(PathBuf),
+    #[error(
+        "{} has {present} without {missing}\n\
+         try: add the rest from the same build; `musterctl components fetch DIR` gets all of them",
+        directory.display()
+    )]
+    Partial { directory: PathBuf, present: String, missing: String },
+    #[error("cannot pack the container runtime next to {}", path.display())]
+    Pack { path: PathBuf, source: io::Error },
     #[error("{} is no program for {expected}", path.display())]
     Architecture { path: PathBuf, expected: String },
     #[error(

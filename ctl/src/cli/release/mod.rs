@@ -7,6 +7,7 @@ mod file;
 mod import;
 mod keygen;
 mod list;
+mod runtime;
 mod sign;
 mod source;
 mod verify;

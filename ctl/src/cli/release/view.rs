@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_release::{ReleaseComponent, SignedManifest};
+use muster_release::{PackedProgram, ReleaseComponent, SignedManifest};
 use serde::Serialize;
 
 use crate::output::{Render, format_size, table};
@@ -28,15 +28,25 @@ struct ComponentView {
     name: String,
     size: u64,
     digest: String,
+    /// The programs inside it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    packed: Vec<Self>,
 }
 
 impl ReleaseView {
     pub(super) fn new(file: &Path, signed: &SignedManifest) -> Self {
         let manifest = signed.manifest();
+        let packed = |program: &PackedProgram| ComponentView {
+            name: program.name.to_string(),
+            size: program.size,
+            digest: program.digest.to_string(),
+            packed: Vec::new(),
+        };
         let component = |component: &ReleaseComponent| ComponentView {
             name: component.name.to_string(),
             size: component.size,
             digest: component.digest.to_string(),
+            packed: component.packed.iter().map(packed).collect(),
         };
         Self {
             file: file.to_owned(),
@@ -55,8 +65,12 @@ impl ReleaseView {
 
 impl Render for ReleaseView {
     fn text(&self) -> String {
-        let rows = self.components.iter();
-        let rows = rows.map(|one| [one.name.clone(), format_size(one.size), one.digest.clone()]);
+        let row = |name, one: &ComponentView| [name, format_size(one.size), one.digest.clone()];
+        let rows = self.components.iter().flat_map(|outer| {
+            let packed = outer.packed.iter();
+            let packed = packed.map(move |one| row(format!("{}/{}", outer.name, one.name), one));
+            std::iter::once(row(outer.name.clone(), outer)).chain(packed)
+        });
         table(["COMPONENT", "SIZE", "DIGEST"], rows)
     }
 

@@ -1,0 +1,72 @@
+//! The component of a release that packs the container runtime and the CNI plugins.
+
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::path::{Path, PathBuf};
+
+use muster_release::{Digest, PackedProgram};
+use tempfile::NamedTempFile;
+
+use super::error::ReleaseError;
+
+/// Its programs. Those of a group come from one build, so a release has all of them or none.
+const GROUPS: [&[&str]; 4] = [
+    &["containerd", "containerd-shim-runc-v2", "ctr"],
+    &["runc"],
+    &["catatonit"],
+    &["bridge", "host-local", "loopback", "portmap"],
+];
+
+/// Bytes of a header of tar.
+const HEADER: u64 = 512;
+
+/// Returns the programs of the runtime in a directory.
+pub(super) fn find(directory: &Path) -> Result<Vec<PathBuf>, ReleaseError> {
+    let mut found = Vec::new();
+    for group in GROUPS {
+        let (present, missing): (Vec<&str>, Vec<&str>) =
+            group.iter().partition(|name| directory.join(name).is_file());
+        if !present.is_empty() && !missing.is_empty() {
+            let (present, missing) = (present.join(", "), missing.join(", "));
+            return Err(ReleaseError::Partial {
+                directory: directory.to_owned(),
+                present,
+                missing,
+            });
+        }
+        found.extend(present.into_iter().map(|name| directory.join(name)));
+    }
+    Ok(found)
+}
+
+/// Packs programs into a temporary tar archive next to `release`. The same programs give the same bytes.
+pub(super) fn pack(
+    programs: &[PathBuf],
+    release: &Path,
+) -> Result<(NamedTempFile, Vec<PackedProgram>), ReleaseError> {
+    let failed = |source| ReleaseError::Pack { path: release.to_owned(), source };
+    let mut archive =
+        tar::Builder::new(NamedTempFile::new_in(muster_files::parent(release)).map_err(failed)?);
+    let mut packed = Vec::new();
+    for path in programs {
+        let digest = Digest::of_file(path).map_err(ReleaseError::read(path))?;
+        packed.push(append(&mut archive, path, digest).map_err(failed)?);
+    }
+    Ok((archive.into_inner().map_err(failed)?, packed))
+}
+
+fn append(
+    archive: &mut tar::Builder<NamedTempFile>,
+    path: &Path,
+    digest: Digest,
+) -> io::Result<PackedProgram> {
+    let (name, file) = (path.file_name().unwrap_or_default().to_string_lossy(), File::open(path)?);
+    let (offset, size) = (archive.get_mut().stream_position()? + HEADER, file.metadata()?.len());
+    let mut header = tar::Header::new_ustar();
+    header.set_size(size);
+    header.set_mode(0o755);
+    header.set_uid(0);
+    header.set_gid(0);
+    archive.append_data(&mut header, &*name, file)?;
+    Ok(PackedProgram { name: name.parse().expect("one of the programs"), offset, size, digest })
+}
