@@ -2,6 +2,7 @@
 
 pub mod migration;
 pub mod node_paths;
+mod own_slot;
 pub mod ports;
 pub mod prepare;
 pub mod state_dir;

@@ -21,6 +21,9 @@ pub(crate) const RELEASE_DIR: &str = "/run/muster/release";
 /// Has those of the units that an upgrade has not reached, unless they are the installed ones.
 pub(crate) const FORMER_DIR: &str = "/run/muster/former-release";
 
+/// Has links to the container runtime and the CNI plugins of the running release.
+pub(crate) const RUNTIME_DIR: &str = "/run/muster/release-runtime";
+
 /// Names the last stage whose units run the programs of the release. Missing for all units.
 pub(crate) const STAGE_FILE: &str = "/run/muster/stage";
 
@@ -49,7 +52,7 @@ pub(crate) const USUAL_CNI_CONFIG_DIR: &str = "/etc/cni/net.d";
 pub(crate) const CNI_PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
 
 /// Plugins of the built-in pod network.
-const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
+pub(crate) const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 
 /// Directories in which RPMs have catatonit.
 const CATATONIT_DIRS: [&str; 2] = ["/usr/libexec/catatonit", "/usr/libexec/podman"];
@@ -61,6 +64,8 @@ pub struct KubernetesHost {
     pub(crate) binaries: PathBuf,
     /// Directory of those that take their place. It may not exist.
     pub(crate) release: PathBuf,
+    /// Directory of the programs that take the place of the installed runtime. It may not exist.
+    pub(crate) release_runtime: PathBuf,
     /// Directory of what survives a boot: images and logs.
     pub(crate) state_dir: PathBuf,
     /// Socket of a container runtime that takes the place of Muster's containerd.
@@ -86,6 +91,7 @@ impl KubernetesHost {
         Self {
             binaries: binaries.to_owned(),
             release: RELEASE_DIR.into(),
+            release_runtime: RUNTIME_DIR.into(),
             state_dir: state_dir.to_owned(),
             cri_socket: None,
             cni_plugins: find_cni_plugins(Some(binaries)),
@@ -155,14 +161,20 @@ impl KubernetesHost {
         Path::new(if self.runs(CONTAINERD) { CNI_CONFIG_DIR } else { USUAL_CNI_CONFIG_DIR })
     }
 
+    /// Returns the directory with the plugins of the built-in pod network.
+    pub(crate) fn cni_plugin_dir(&self) -> Option<&Path> {
+        let has_all = |dir: &&Path| CNI_PLUGINS.iter().all(|plugin| dir.join(plugin).is_file());
+        Some(self.release_runtime.as_path()).filter(has_all).or(self.cni_plugins.as_deref())
+    }
+
     /// `PATH` of the units.
     pub(crate) fn search_path(&self) -> String {
-        format!("{}:{SYSTEM_PATH}", self.binaries.display())
+        format!("{}:{}:{SYSTEM_PATH}", self.release_runtime.display(), self.binaries.display())
     }
 
     /// Returns the path of a program. That of a missing one is in the directory of Kubernetes.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
-        let own = [self.release.as_path(), &self.binaries];
+        let own = [self.release.as_path(), &self.release_runtime, &self.binaries];
         let system = SYSTEM_PATH.split(':').chain(CATATONIT_DIRS);
         let directories = own.into_iter().chain(system.map(Path::new));
         let found = directories.map(|dir| dir.join(name)).find(|path| path.is_file());

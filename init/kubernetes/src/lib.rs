@@ -16,6 +16,7 @@ pub mod network;
 pub mod preflight;
 mod program;
 pub mod release;
+pub mod release_runtime;
 pub mod removal;
 pub mod runtime;
 pub mod spec;

@@ -279,7 +279,7 @@ async fn program_problems(
     let tools =
         tools.chain(&[("iptables", "iptables")]).filter(|(tool, _)| !host.program(tool).is_file());
     let plugins = ("the CNI plugins", "containernetworking-plugins");
-    let plugins = (network.has_bridge && host.cni_plugins.is_none()).then_some(&plugins);
+    let plugins = (network.has_bridge && host.cni_plugin_dir().is_none()).then_some(&plugins);
     let (names, mut packages): (Vec<_>, Vec<_>) = tools.chain(plugins).copied().unzip();
     packages.dedup();
     if !names.is_empty() {

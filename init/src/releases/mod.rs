@@ -135,6 +135,19 @@ impl ReleaseStore {
         lock(&self.0.releases).as_ref()?.get(release).cloned()
     }
 
+    /// Returns the manifest of a release and the directory of its components, also before [`Self::load`]. `None` if the
+    /// node does not keep it. The caller must verify the bytes that it takes.
+    pub fn peek(
+        &self,
+        release: &Digest,
+    ) -> Result<Option<(SignedManifest, PathBuf)>, ReleaseError> {
+        let directory = self.0.directory.join(release.to_string());
+        if !directory.exists() {
+            return Ok(None);
+        }
+        Ok(Some((StoredRelease::read_head(&directory, *release)?, directory)))
+    }
+
     /// Returns all releases; none before they are loaded.
     pub fn all(&self) -> Vec<Arc<StoredRelease>> {
         lock(&self.0.releases).iter().flat_map(BTreeMap::values).cloned().collect()

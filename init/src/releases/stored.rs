@@ -87,8 +87,11 @@ impl StoredRelease {
         Ok(sync_tree(directory)?)
     }
 
-    /// Reads a release and verifies its chunks.
-    pub(super) fn open(directory: &Path, digest: Digest) -> Result<Self, ReleaseError> {
+    /// Reads the manifest with this digest, and its signatures.
+    pub(super) fn read_head(
+        directory: &Path,
+        digest: Digest,
+    ) -> Result<SignedManifest, ReleaseError> {
         let path = directory.join(HEAD);
         let mut head = Vec::new();
         let read =
@@ -98,7 +101,12 @@ impl StoredRelease {
         if signed.digest() != digest {
             return Err(ReleaseError::Unknown(digest.short()));
         }
-        let release = Self::new(directory, signed);
+        Ok(signed)
+    }
+
+    /// Reads a release and verifies its chunks.
+    pub(super) fn open(directory: &Path, digest: Digest) -> Result<Self, ReleaseError> {
+        let release = Self::new(directory, Self::read_head(directory, digest)?);
         for (number, chunk) in release.manifest.chunks().enumerate() {
             let is_held = release.read_chunk(&chunk).is_ok_and(|bytes| chunk.has(&bytes));
             lock(&release.held).set(number, is_held);

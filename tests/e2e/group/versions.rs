@@ -200,6 +200,10 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
         start_with_slots(&mut cluster)?;
         let upgrade = Upgrade { clients: WorkloadClients::of(&cluster)?, cluster };
         let cluster = &upgrade.cluster;
+        // The previous version knows none of these.
+        for name in ["muster-init", "etcdutl", "runc", "catatonit"] {
+            cluster.write_hook(&format!("0.2.0/{name}"), "exit 1")?;
+        }
         for (release, version) in
             [("0.2.0", DaemonVersion::Current), ("0.1.1", DaemonVersion::Previous)]
         {
@@ -218,6 +222,7 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
             })?;
             upgrade.configure_through("cp-1")?;
         }
+        ensure!(cluster.node("cp-1").host.dir().join("state/slots/a/etcdutl").is_file());
         upgrade.finish()
     });
 }

@@ -18,5 +18,6 @@ mod other_network;
 mod proxy;
 mod restore;
 mod rotation;
+mod runtime_upgrade;
 mod status;
 mod upgrade;

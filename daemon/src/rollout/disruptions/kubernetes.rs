@@ -10,8 +10,8 @@ use muster_init::units::ProgramVersion;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::spec::NodeSpec;
 use muster_kubernetes::units::UnitDefinition;
-use muster_kubernetes::{release, units};
-use muster_release::Digest;
+use muster_kubernetes::{release, release_runtime, units};
+use muster_release::{Digest, RUNTIME};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::Role;
 use muster_types::error::chain;
@@ -40,21 +40,31 @@ const CANDIDATE: &str = "candidate";
 /// stay, until the installed ones are as new.
 pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Result<(), String> {
     let former = former_programs::directory(&paths.state_dir);
-    let read = move || (programs(&paths), former_programs::stage(&paths.state_dir));
+    let read =
+        move || (programs(&paths), former_programs::stage(&paths.state_dir), running_slot(&paths));
     let select = async {
-        let (programs, stage) = spawn_blocking(read).await?;
-        let Some((directory, is_running)) = programs.map_err(io::Error::other)? else {
-            return release::select(None).await;
-        };
-        release::select(Some(&directory)).await?;
-        if !is_running && units::is_installed_up_to_date(host).await {
-            return release::select(None).await;
+        let (programs, stage, slot) = spawn_blocking(read).await?;
+        let mut programs = programs.map_err(io::Error::other)?;
+        release::select(programs.as_ref().map(|(directory, _)| directory.as_path())).await?;
+        if matches!(programs, Some((_, false))) && units::is_installed_up_to_date(host).await {
+            programs = None;
+            release::select(None).await?;
         }
+        // The runtime of the last release stays with its Kubernetes.
+        let programs = programs.map(|(directory, _)| directory);
+        release_runtime::select(host, programs.as_ref().or(slot.as_ref()).map(PathBuf::as_path))?;
+        let stage = stage.filter(|_| programs.is_some());
         let Some(stage) = stage else { return Ok(()) };
         release::select_former(Some(&former)).await?;
         release::set_stage(stage)
     };
     select.await.map_err(|error| error.to_string())
+}
+
+/// Returns the directory of the running release; `None` for the installed `musterd`. Blocks.
+fn running_slot(paths: &NodePaths) -> Option<PathBuf> {
+    let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
+    slots.program(slots.status().ok()?.slot, muster_boot::MUSTERD)?.parent().map(PathBuf::from)
 }
 
 /// Keeps the present programs for the units after this stage, before a release is installed. Blocks.
@@ -201,8 +211,8 @@ pub(super) fn record_good(state_dir: &Path, slots: &BootSlots, status: &BootStat
     }
 }
 
-/// Refuses a release whose programs reject the flags of the configuration. Also one without Kubernetes, if this
-/// node would return to older programs with it.
+/// Refuses a release whose programs reject the flags of the configuration. Also one without Kubernetes or its runtime, if
+/// this node would return to older programs with it.
 pub(super) async fn check_upgrade(
     (paths, releases): (&NodePaths, &NodeReleases),
     digest: &Digest,
@@ -212,6 +222,9 @@ pub(super) async fn check_upgrade(
     let directory = StateDir::kubernetes_in(&paths.state_dir);
     let host = KubernetesHost::inspect(installed, &directory);
     let stored = releases.staged(digest).await.ok_or("the release was removed")?;
+    let runtime = stored.manifest().component(RUNTIME).map_or(&[][..], |found| &found.packed);
+    let is_packed = |name: &str| runtime.iter().any(|program| program.name.as_str() == name);
+    release_runtime::check_return_to_installed(&host, is_packed).await?;
     let Some(version) = &stored.manifest().kubernetes else {
         return units::check_return_to_installed(&host).await;
     };

@@ -19,7 +19,7 @@ use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, EtcdProgram};
 use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::disrupt_request::Drain;
-use muster_release::{Architecture, Digest};
+use muster_release::{Architecture, Digest, RUNTIME};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::Role;
 use muster_types::error::chain;
@@ -334,8 +334,11 @@ impl NodeUpgrader {
                 manifest.architecture
             ));
         }
-        let needed: u64 =
-            self.programs().filter_map(|name| Some(manifest.component(name)?.size)).sum();
+        // The release adds these to its slot itself.
+        let unpacked =
+            ["etcdutl"].into_iter().chain(self.paths.kubernetes.as_ref().map(|_| RUNTIME));
+        let copied = self.programs().chain(unpacked);
+        let needed: u64 = copied.filter_map(|name| Some(manifest.component(name)?.size)).sum();
         let directory = self.paths.state_dir.clone();
         if let Ok(disk) = rustix::fs::statvfs(&directory)
             && let free = disk.f_bavail.saturating_mul(disk.f_frsize)

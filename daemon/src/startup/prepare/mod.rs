@@ -422,6 +422,7 @@ impl CheckedStartup {
         } else {
             restore::persist(&state, &promises.record, restore_etcd.as_ref())?;
         }
+        super::own_slot::complete(state.path(), config.kubernetes.is_some())?;
         let identity = Arc::new(identity);
         let paths = NodePaths {
             state_dir: state.path().to_owned(),

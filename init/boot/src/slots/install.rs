@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use muster_files::{PendingFile, WriteError};
@@ -74,11 +75,12 @@ impl BootSlots {
             programs.iter().map(|program| (program.name.clone(), program.digest)).collect();
         let known = record.find(&release.digest);
         if let Some(slot) = known
-            && record.content[&slot].programs == expected
             && slot != BootSlot::Installed
-            && programs.iter().all(|program| {
-                let path = self.directory.program(slot, &program.name);
-                check_program(path, &program.digest).is_ok()
+            // The release may have added others: see `complete`.
+            && let present = &record.content[&slot].programs
+            && expected.iter().all(|(name, digest)| present.get(name) == Some(digest))
+            && present.iter().all(|(name, digest)| {
+                check_program(self.directory.program(slot, name), digest).is_ok()
             })
         {
             return Ok(());
@@ -93,21 +95,52 @@ impl BootSlots {
         muster_files::create_private_directory(&directory)?;
         clear(&directory)?;
         for program in programs {
-            copy(program, &directory.join(&program.name))?;
+            copy(program, 0..u64::MAX, &directory.join(&program.name))?;
         }
         let content =
             SlotContent { release: release.clone(), programs: expected, is_proven: false };
         record.content.insert(slot, content);
         Ok(self.directory.write(&record, &lock)?)
     }
+
+    /// Adds programs to the slot of the running release, unless it has them. Each is a range of its file.
+    ///
+    /// The `musterd` that has installed the release may be older, and not know them. No program of the slot is replaced.
+    pub fn complete(&self, programs: &[(ReleaseProgram, Range<u64>)]) -> Result<(), InstallError> {
+        let (slot, lock) = (self.environment.slot, self.directory.lock()?);
+        let mut record = self.directory.read()?;
+        let content = record.content.get_mut(&slot).filter(|_| slot != BootSlot::Installed);
+        let Some(SlotContent { programs: present, .. }) = content else { return Ok(()) };
+        let mut missing = programs.to_vec();
+        missing.retain(|(program, _)| !present.contains_key(&program.name));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if !missing.iter().all(|(program, _)| is_name(&program.name)) {
+            return Err(InstallError::Invalid("a program has no valid name"));
+        }
+        let path = |program: &ReleaseProgram| self.directory.program(slot, &program.name);
+        for (program, range) in &missing {
+            if let Err(error) = copy(program, range.clone(), &path(program)) {
+                // Programs of two builds may not work together. The next start tries again.
+                for (program, _) in &missing {
+                    fs::remove_file(path(program)).ok();
+                }
+                return Err(error);
+            }
+        }
+        present.extend(missing.into_iter().map(|(program, _)| (program.name, program.digest)));
+        Ok(self.directory.write(&record, &lock)?)
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    name.len() <= MAX_COMPONENT_NAME
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 fn check(release: &InstalledRelease, programs: &[ReleaseProgram]) -> Result<(), InstallError> {
-    let is_name = |name: &str| {
-        name.len() <= MAX_COMPONENT_NAME
-            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-    };
     let problem = if release.version.as_str().is_empty() || !release.version.is_valid() {
         "its version is empty, too long or not printable ASCII"
     } else if programs.len() > MAX_COMPONENTS {
@@ -132,10 +165,12 @@ fn clear(directory: &Path) -> Result<(), InstallError> {
     Ok(())
 }
 
-/// Copies a program and reads the copy back from the disk.
-fn copy(program: &ReleaseProgram, to: &Path) -> Result<(), InstallError> {
+/// Copies a range of a program's file and reads the copy back from the disk.
+fn copy(program: &ReleaseProgram, range: Range<u64>, to: &Path) -> Result<(), InstallError> {
     let failed = |source| InstallError::Read { path: program.path.clone(), source };
     let mut source = File::open(&program.path).map_err(failed)?;
+    source.seek(SeekFrom::Start(range.start)).map_err(failed)?;
+    let mut source = source.take(range.end.saturating_sub(range.start));
     let mut copy = PendingFile::create(to, PROGRAM_MODE)?;
     let mut piece = vec![0; PIECE];
     loop {

@@ -25,12 +25,13 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
 
 /// containerd 2 reads version 2 of the configuration too.
 fn render(unit: &mut Renderer<'_>) {
-    let KubernetesHost { state_dir, cni_plugins, has_systemd, may_lower_oom_score, .. } = unit.host;
+    let KubernetesHost { state_dir, has_systemd, may_lower_oom_score, .. } = unit.host;
     // Other pod networks install themselves in the usual directories.
-    let (plugins, networks) = match cni_plugins.as_ref().filter(|_| unit.spec.network.has_bridge) {
-        Some(plugins) => (plugins.to_string_lossy(), CNI_CONFIG_DIR),
-        None => (CNI_PLUGIN_DIRS[0].into(), USUAL_CNI_CONFIG_DIR),
-    };
+    let (plugins, networks) =
+        match unit.host.cni_plugin_dir().filter(|_| unit.spec.network.has_bridge) {
+            Some(plugins) => (plugins.to_string_lossy(), CNI_CONFIG_DIR),
+            None => (CNI_PLUGIN_DIRS[0].into(), USUAL_CNI_CONFIG_DIR),
+        };
     // A string of JSON is one of TOML.
     let root = json!(state_dir.join(CONTAINERD).to_string_lossy());
     let plugins = json!(plugins);

@@ -22,6 +22,7 @@ fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
 fn rendered_for_etcd(spec: &NodeSpec, minor: u32, etcd: &str) -> Vec<String> {
     let host = KubernetesHost {
         release: "/nowhere".into(),
+        release_runtime: "/nowhere".into(),
         binaries: "/opt/kubernetes".into(),
         state_dir: "/var/lib/muster/kubernetes".into(),
         cri_socket: None,
