@@ -15,6 +15,14 @@ use tokio_util::sync::CancellationToken;
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD: libc::c_int = 128 << 10;
 
+/// Free bytes at the top of the heap from which they are returned. It is glibc's first value too.
+#[cfg(target_env = "gnu")]
+const TRIM_THRESHOLD: libc::c_int = 128 << 10;
+
+/// Both thresholds during a [`BulkTransfer`]: above the buffer of a chunk, and above those of all chunks in flight.
+#[cfg(target_env = "gnu")]
+const BULK_THRESHOLDS: (libc::c_int, libc::c_int) = (4 << 20, 16 << 20);
+
 /// Time from a change of the directory until free memory is returned. Its readers have finished by then.
 const TRIM_DELAY: Duration = Duration::from_secs(5);
 
@@ -27,11 +35,40 @@ pub fn configure() {
     set(libc::M_ARENA_MAX, 1);
 }
 
+/// Lets the heap reuse large buffers until it is dropped. Only one may exist.
+///
+/// A chunk of a release passes through about five buffers of 1 MiB. In a mapping of its own, each costs 256 page faults:
+/// 0.8 ms on a virtual machine, more than its encryption.
+#[derive(Debug)]
+pub(crate) struct BulkTransfer(());
+
+impl BulkTransfer {
+    pub(crate) fn begin() -> Self {
+        #[cfg(target_env = "gnu")]
+        set_thresholds(BULK_THRESHOLDS);
+        Self(())
+    }
+}
+
+impl Drop for BulkTransfer {
+    fn drop(&mut self) {
+        #[cfg(target_env = "gnu")]
+        set_thresholds((MMAP_THRESHOLD, TRIM_THRESHOLD));
+        trim();
+    }
+}
+
+#[cfg(target_env = "gnu")]
+fn set_thresholds((mmap, trim): (libc::c_int, libc::c_int)) {
+    set(libc::M_MMAP_THRESHOLD, mmap);
+    set(libc::M_TRIM_THRESHOLD, trim);
+}
+
 /// Sets a parameter of `mallopt(3)`. A failure costs only memory.
 #[cfg(target_env = "gnu")]
 fn set(parameter: libc::c_int, value: libc::c_int) {
     #[expect(unsafe_code, reason = "no safe crate in the tree has this call")]
-    // SAFETY: the call takes two integers, and no other thread runs yet.
+    // SAFETY: the call takes two integers, and locks the heap. glibc itself changes the thresholds while threads run.
     unsafe {
         libc::mallopt(parameter, value);
     }

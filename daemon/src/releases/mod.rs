@@ -103,6 +103,11 @@ impl NodeReleases {
         Ok(verified.await.map_err(|_| ReleaseProgramError::Interrupted)??)
     }
 
+    /// Notes that this node gets a release from others, so it may send each chunk to several at once.
+    fn set_fetched(&self, release: Digest) {
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner).set_fetched(release);
+    }
+
     /// Chooses one of these chunks for another node. `None` if it should get them elsewhere, or later.
     pub fn choose(
         &self,

@@ -1,9 +1,9 @@
 //! The chunks that this node has sent, and the choice of the next one. Pure.
 //!
 //! Many nodes fetch a release at the same time, and at first only one has it. It sends each chunk once
-//! before it sends any a second time. A node that got a chunk passes it on.
+//! before it sends any a second time. A node that got a chunk passes it on to all that ask.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use muster_release::Digest;
@@ -12,10 +12,10 @@ use muster_transport::limits::RateLimiter;
 /// Time after which a chunk is sent again. Before that, the node that has got it can send it.
 pub(crate) const RESEND_DELAY: Duration = Duration::from_secs(2);
 
-/// Interval between chunks of 1 MiB, and the number that may follow each other without it: 50 MiB/s, less
-/// than half of a link of 1 Gbit/s.
-const INTERVAL: Duration = Duration::from_millis(20);
-const BURST: u32 = 16;
+/// Interval between chunks of 1 MiB, and the number that may follow each other without it: 100 MiB/s, less
+/// than a link of 1 Gbit/s. A release of `musterd` alone does not wait.
+const INTERVAL: Duration = Duration::from_millis(10);
+const BURST: u32 = 32;
 
 /// Releases and archives of images whose chunks are counted. Nodes keep fewer.
 const MAX_RELEASES: usize = 24;
@@ -25,16 +25,30 @@ const MAX_RELEASES: usize = 24;
 pub struct SentChunks {
     /// Number of times and last time, by chunk.
     releases: BTreeMap<Digest, BTreeMap<usize, (u32, Instant)>>,
+    /// Those that this node gets from others. It is not their first holder.
+    fetched: BTreeSet<Digest>,
     rate: RateLimiter<()>,
 }
 
 impl Default for SentChunks {
     fn default() -> Self {
-        Self { releases: BTreeMap::new(), rate: RateLimiter::new(BURST, INTERVAL, 1) }
+        Self {
+            releases: BTreeMap::new(),
+            fetched: BTreeSet::new(),
+            rate: RateLimiter::new(BURST, INTERVAL, 1),
+        }
     }
 }
 
 impl SentChunks {
+    /// Notes that this node gets a release from others.
+    pub(crate) fn set_fetched(&mut self, release: Digest) {
+        if !self.fetched.contains(&release) && self.fetched.len() >= MAX_RELEASES {
+            self.fetched.pop_first();
+        }
+        self.fetched.insert(release);
+    }
+
     /// Chooses one of the chunks that another node lacks, and counts it: the one that was sent least.
     pub(crate) fn choose(
         &mut self,
@@ -47,8 +61,10 @@ impl SentChunks {
         }
         let sent = self.releases.entry(release).or_default();
         let may_send = |number: &usize| {
-            sent.get(number)
-                .is_none_or(|(_, last)| now.saturating_duration_since(*last) >= RESEND_DELAY)
+            self.fetched.contains(&release)
+                || sent
+                    .get(number)
+                    .is_none_or(|(_, last)| now.saturating_duration_since(*last) >= RESEND_DELAY)
         };
         let count = |number: &usize| sent.get(number).map_or(0, |(count, _)| *count);
         let chosen = wanted.filter(may_send).min_by_key(count)?;
@@ -91,6 +107,6 @@ mod tests {
             let now = start + Duration::from_millis(*number);
             sent.choose(release, std::iter::once(usize::try_from(*number).unwrap()), now).is_some()
         });
-        assert!((50..70).contains(&chunks.count()));
+        assert!((120..140).contains(&chunks.count()));
     }
 }

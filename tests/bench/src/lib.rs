@@ -23,6 +23,7 @@ mod members;
 mod operators;
 mod rollouts;
 mod scale;
+mod spreading;
 mod state;
 mod writes;
 
@@ -80,10 +81,11 @@ pub const SECTIONS: &[BenchSection] = &[
         about: "configuration, calls, logs and events",
         run: operators::run,
     },
+    BenchSection { name: "rollouts", about: "duration, gaps in writes", run: rollouts::run },
     BenchSection {
-        name: "rollouts",
-        about: "duration, gaps in writes, spreading of a release",
-        run: rollouts::run,
+        name: "spreading",
+        about: "a release of 20 and of 500 MB to ten nodes, next to one HTTP server",
+        run: spreading::run,
     },
     BenchSection { name: "joins", about: "joins per second", run: joins::run },
     BenchSection {

@@ -1,16 +1,13 @@
-//! Rollouts: their duration and the gaps in writes next to a careful script, a broken release, and the spreading
-//! of a large one.
+//! Rollouts: their duration and the gaps in writes next to a careful script, and a broken release.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use muster_tests::ctl::output_of;
-use muster_tests::releases::{import, start_with_slots, trust_releases};
+use anyhow::Result;
+use muster_tests::releases::{import, start_with_slots};
 use muster_tests::writers::BackgroundWriters;
-use muster_tests::{ClusterPlan, DaemonVersion, Lab, LabCluster, eventually};
+use muster_tests::{ClusterPlan, DaemonVersion, Lab, LabCluster};
 
 use super::measurement::{Measurement, Samples};
 use super::{BenchRun, say};
@@ -21,11 +18,6 @@ const WRITERS: BackgroundWriters =
     BackgroundWriters { pause: Duration::from_millis(5), timeout: Duration::from_millis(250) };
 
 pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
-    upgrades(bench)?;
-    spreading(bench)
-}
-
-fn upgrades(bench: &mut BenchRun) -> Result<()> {
     say("rollouts: upgrades");
     let lab = Lab::new()?;
     let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3))?;
@@ -111,83 +103,4 @@ fn compare(
         bench.report.add(Measurement::spread((what, subject), "s", samples, 95));
     }
     Ok(took)
-}
-
-fn spreading(bench: &mut BenchRun) -> Result<()> {
-    let size = bench.amount(500, 20);
-    say(&format!("rollouts: {size} MB to 10 nodes"));
-    let lab = Lab::new()?;
-    let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(1).workers(10))?;
-    cluster.start_all()?;
-    cluster.until_complete()?;
-    trust_releases(&cluster)?;
-    let directory = cluster.operator.dir().join("0.2.0");
-    fs::create_dir(&directory)?;
-    let mut random = File::open("/bin/false")?
-        .chain(File::open("/dev/urandom")?)
-        .take(u64::from(size) * 1_000_000);
-    io::copy(&mut random, &mut File::create(directory.join("musterctl"))?)?;
-    import(&cluster, "0.2.0", Path::new("/bin/false"))?;
-    let start = Instant::now();
-    eventually("all nodes to have it", || {
-        let listed = cluster.run("release list -o json")?.success()?;
-        ensure!(!listed.contains("worker-"), "{listed}");
-        Ok(())
-    })?;
-    let sent = u32::try_from(lab.sent(&[&cluster.node("cp-1").host])?[0] / 1_000_000)?;
-    bench.report.add(Measurement::one(
-        (format!("{size} MB to 10 nodes"), "musterd"),
-        "s",
-        start.elapsed().as_secs_f64(),
-        1,
-    ));
-    let copies = Measurement::one(
-        ("sent by the first holder", "musterd"),
-        "copies",
-        f64::from(sent) / f64::from(size),
-        1,
-    );
-    bench.report.add(copies.at_most(1.2, "1.2"));
-    from_one_server(bench, &lab, &cluster, size)
-}
-
-/// Serves the same file by plain HTTP. Each worker downloads it, syncs it and computes its digest.
-fn from_one_server(bench: &mut BenchRun, lab: &Lab, cluster: &LabCluster, size: u32) -> Result<()> {
-    let server = &cluster.node("cp-1").host;
-    let mut httpd = server.command("busybox");
-    httpd.args(["httpd", "-f", "-h"]).arg(cluster.operator.dir());
-    let _httpd = server.spawn(httpd, "httpd")?;
-    let fetch = format!(
-        "curl -fsS --noproxy '*' --retry 3 --retry-connrefused -o file http://{}/0.2.0.release && sync file && openssl sha256 file",
-        server.address()
-    );
-    let (before, start) = (lab.sent(&[server])?[0], Instant::now());
-    std::thread::scope(|scope| {
-        let workers = cluster
-            .nodes
-            .values()
-            .map(|node| &node.host)
-            .filter(|host| host.name() != server.name());
-        let downloads: Vec<_> = workers
-            .map(|host| {
-                scope.spawn(|| {
-                    output_of(host.command("sh").args(["-c", &fetch]).current_dir(host.dir()))?
-                        .success()
-                })
-            })
-            .collect();
-        downloads
-            .into_iter()
-            .try_for_each(|download| download.join().expect("it does not panic").map(drop))
-    })?;
-    let (took, subject) = (start.elapsed().as_secs_f64(), "one HTTP server");
-    let sent = u32::try_from((lab.sent(&[server])?[0] - before) / 1_000_000)?;
-    bench.report.add(Measurement::one((format!("{size} MB to 10 nodes"), subject), "s", took, 1));
-    bench.report.add(Measurement::one(
-        ("sent by the first holder", subject),
-        "copies",
-        f64::from(sent) / f64::from(size),
-        1,
-    ));
-    Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use muster_init::releases::{ReleaseError, StoredRelease};
 use muster_messages::node::{
     DescribeReleaseReply, DescribeReleaseRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
@@ -21,7 +22,8 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use super::inputs::ReleaseController;
-use super::sources::{Answer, Request, Sources, neighbours};
+use super::sources::{Answer, MIN_POLL, Request, Sources, neighbours};
+use crate::process::allocator::BulkTransfer;
 use crate::releases::NO_KEYS;
 
 /// Time limits for the answers of a member.
@@ -40,8 +42,8 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
 /// Keeps a large cluster at 50 calls a second for a release that nobody signs again.
 const VERIFY_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(20);
 
-/// Pause while no member can be asked.
-const IDLE_PAUSE: Duration = Duration::from_millis(50);
+/// Members that are asked for a new manifest at a time. One that is off answers only with the time limit.
+const MANIFEST_CALLS: usize = 4;
 
 /// The fetch of one release. It remembers the members across interruptions.
 #[derive(Debug, Default)]
@@ -78,7 +80,7 @@ impl Fetch {
     ) -> Result<(), String> {
         let stored = match node.releases.store().get(release) {
             Some(stored) => stored,
-            None => self.begin(node, release).await?,
+            None => self.begin(node, release, MANIFEST_CALLS).await?,
         };
         stored.set_uploaded_at(None);
         self.renew_signatures(node, &stored).await;
@@ -98,27 +100,34 @@ impl Fetch {
         }
         if node.releases.trusted().is_some_and(|trusted| stored.signed().verify(&trusted).is_err())
         {
-            self.begin(node, &stored.digest()).await.ok(); // an upgrade to it reports the lack
+            self.begin(node, &stored.digest(), 1).await.ok(); // an upgrade to it reports the lack
         }
         self.verified_at = Some(Instant::now());
     }
 
-    /// Gets the manifest from any member, verifies it and reserves the space.
+    /// Gets the manifest from any member, verifies it and reserves the space. `calls`: their number at a time.
     async fn begin(
         &mut self,
         node: &ReleaseController,
         release: &Digest,
+        calls: usize,
     ) -> Result<Arc<StoredRelease>, String> {
         let trusted =
             if self.is_of_images { None } else { Some(node.releases.trusted().ok_or(NO_KEYS)?) };
         let members: Vec<_> = members(node).into_iter().collect();
-        for _ in 0..members.len() {
-            self.next_member = (self.next_member + 1) % members.len();
-            let member = members[self.next_member];
-            if self.sources.is_rejected(&member) {
-                continue;
+        let mut asked = Vec::new();
+        for at in (1..=members.len()).map(|step| (self.next_member + step) % members.len()) {
+            let member = members[at];
+            if !self.sources.is_rejected(&member) {
+                asked.push(
+                    async move { (at, describe(&node.endpoint, member, release, true).await) },
+                );
             }
-            let Ok(reply) = describe(&node.endpoint, member, release, true).await else { continue };
+        }
+        let mut replies = stream::iter(asked).buffer_unordered(calls);
+        while let Some((at, reply)) = replies.next().await {
+            self.next_member = at;
+            let (member, Ok(reply)) = (members[at], reply) else { continue };
             let signed = SignedManifest::from_head(&reply.head);
             let Some(signed) = signed.ok().filter(|signed| signed.digest() == *release) else {
                 log_rejection(member, release);
@@ -151,6 +160,8 @@ impl Fetch {
         // Those of an earlier attempt ended with it.
         self.sources.forget_requests();
         let (mut last_chunk, mut published) = (Instant::now(), Instant::now());
+        node.releases.set_fetched(release);
+        let mut transfer = None;
         while !stored.is_complete() {
             let now = Instant::now();
             self.sources.set_members(&members(node));
@@ -166,13 +177,14 @@ impl Fetch {
                     let answer = result?;
                     if answer == Answer::Chunk {
                         last_chunk = Instant::now();
+                        transfer.get_or_insert_with(BulkTransfer::begin);
                     }
                     if answer == Answer::Wrong {
                         log_rejection(member, &release);
                     }
                     self.sources.on_answer(member, answer, Instant::now().into_std());
                 }
-                () = sleep(IDLE_PAUSE) => {}
+                () = sleep(MIN_POLL) => {}
             }
             // On a slow network a chunk takes longer, and has a time limit of its own.
             if last_chunk.elapsed() >= MAX_STALL && fetching == 0 {

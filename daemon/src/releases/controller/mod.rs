@@ -7,12 +7,15 @@ mod inputs;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use muster_config::ClusterConfig;
 use muster_messages::node::FetchConfigReply;
 use muster_release::{Digest, TrustedKeys};
 use muster_types::error::chain;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -23,7 +26,7 @@ use crate::health::status::NodeStatus;
 use crate::process::tick::next_tick;
 use crate::releases::trusted_keys;
 
-/// Interval at which the catalogue is compared with the disk.
+/// Interval at which the catalogue is compared with the disk, unless it or the configuration changes earlier.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time for which a release must be missing in the catalogue before it is deleted. After a start the state
@@ -46,8 +49,8 @@ impl ReleaseController {
         let mut unwanted = BTreeMap::<Digest, Instant>::new();
         while !stop.is_cancelled() {
             self.read_keys();
-            if let Some(catalogue) = self.status.reader().get(catalogue) {
-                let archives = self.status.reader().get(NodeStatus::image_archives);
+            let listed = self.status.reader().get(listed);
+            if let (Some(catalogue), archives) = listed.clone() {
                 let wanted: BTreeSet<_> = catalogue.iter().chain(&archives).copied().collect();
                 fetches.retain(|release, _| wanted.contains(release));
                 self.delete_others(&wanted, &mut unwanted).await;
@@ -64,7 +67,23 @@ impl ReleaseController {
                     stop.run_until_cancelled(Box::pin(fetch.run_for_images(&self, archive))).await;
                 }
             }
-            stop.run_until_cancelled(next_tick(INTERVAL)).await;
+            stop.run_until_cancelled(self.wait(&listed)).await;
+        }
+    }
+
+    /// Waits for the next tick, a new configuration, or other releases and archives than these.
+    async fn wait(&self, known: &Listed) {
+        let (mut own, mut config) = (self.status.reader(), self.config.clone());
+        let mut states = own.group().map(|group| group.watch_state());
+        let mut tick = pin!(next_tick(INTERVAL));
+        while own.get_and_update(listed) == *known {
+            let state = OptionFuture::from(states.as_mut().map(watch::Receiver::changed));
+            tokio::select! {
+                () = &mut tick => return,
+                Ok(()) = config.changed() => return,
+                Ok(()) = own.changed() => {}
+                Some(Ok(())) = state => {}
+            }
         }
     }
 
@@ -125,6 +144,13 @@ impl ReleaseController {
             }
         }
     }
+}
+
+/// The catalogue, and the archives of images.
+type Listed = (Option<BTreeSet<Digest>>, Vec<Digest>);
+
+fn listed(node: &NodeStatus) -> Listed {
+    (catalogue(node), node.image_archives())
 }
 
 /// The releases that every node keeps: on a control-plane node by its state, on a worker by its view of the

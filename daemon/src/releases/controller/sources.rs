@@ -1,8 +1,8 @@
 //! The members that a release is fetched from, and the choice of the next request. Pure.
 //!
-//! A node asks several members at the same time for different chunks. It asks a member with the whole release
-//! only for chunks that no other member has. So the first holder sends little more than one copy, however
-//! many nodes fetch it.
+//! A node asks several members at the same time for different chunks. It asks a *seed*, a member that had the whole
+//! release from the start, only for chunks that no other member has. So the first holder sends little more than one copy,
+//! however many nodes fetch it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,11 +16,17 @@ const MAX_REQUESTS: usize = 4;
 /// Chunks that one request names: the receiver sends one of them.
 const CHUNKS_PER_REQUEST: usize = 8;
 
-/// Interval at which a member is asked what it has.
-const DESCRIBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Missing chunks for each one that a request names, unless it goes to a seed. No other member is asked for them meanwhile.
+const MISSING_PER_NAMED: usize = 16;
 
-/// Pause after a member has sent no chunk, and after a failed call.
-const BUSY_PAUSE: Duration = Duration::from_millis(200);
+/// Bounds of the interval at which a member is asked what it has, and of the pause after it has sent no chunk.
+pub(super) const MIN_POLL: Duration = Duration::from_millis(25);
+const MAX_POLL: Duration = Duration::from_millis(500);
+
+/// That interval for each missing chunk. Old knowledge delays only the last ones.
+const POLL_PER_CHUNK: Duration = Duration::from_millis(3);
+
+/// Pause after a failed call.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The next call.
@@ -49,20 +55,32 @@ pub(super) struct Sources {
     members: BTreeMap<NodeId, Source>,
     /// Members that sent wrong bytes. They are not asked again for this release.
     rejected: BTreeSet<NodeId>,
+    /// Time of the last chunk, or of the first answer.
+    progress_at: Option<Instant>,
+    /// Time that the last chunk took. News is no faster, and on a busy machine more calls would delay the chunks.
+    chunk_time: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Source {
     held: Option<ChunkSet>,
+    /// It had the whole release at its first answer.
+    is_seed: bool,
     described_at: Option<Instant>,
+    /// Time of the last request for a chunk.
+    asked_at: Option<Instant>,
+    /// Time at which it has last sent no chunk.
+    busy_at: Option<Instant>,
     not_before: Option<Instant>,
     /// The chunks that a running call names; `None` without one.
     request: Option<Vec<usize>>,
 }
 
 impl Source {
-    fn is_idle(&self, now: Instant) -> bool {
-        self.request.is_none() && self.not_before.is_none_or(|at| at <= now)
+    fn is_idle(&self, now: Instant, poll: Duration) -> bool {
+        self.request.is_none()
+            && self.not_before.is_none_or(|at| at <= now)
+            && self.busy_at.is_none_or(|at| at + poll <= now)
     }
 
     fn is_complete(&self) -> bool {
@@ -98,9 +116,12 @@ impl Sources {
     /// Chooses the next call and records it as running. `held`: the chunks that this node has. `first`: the
     /// chunk that it prefers to begin with, another one on each node.
     pub(super) fn next(&mut self, held: &ChunkSet, first: usize, now: Instant) -> Option<Request> {
+        let poll = self.poll_interval(held, now);
         let is_due = |source: &Source| {
-            let is_old = |at: Instant| now.saturating_duration_since(at) >= DESCRIBE_INTERVAL;
-            source.is_idle(now) && !source.is_complete() && source.described_at.is_none_or(is_old)
+            let is_old = |at: Instant| now.saturating_duration_since(at) >= poll;
+            source.is_idle(now, poll)
+                && !source.is_complete()
+                && source.described_at.is_none_or(is_old)
         };
         if let Some((id, source)) = self.members.iter_mut().find(|(_, source)| is_due(source)) {
             source.request = Some(Vec::new());
@@ -111,35 +132,46 @@ impl Sources {
             return None;
         }
         let mut idle: Vec<_> =
-            self.members.iter().filter(|(_, source)| source.is_idle(now)).collect();
-        idle.sort_by_key(|(_, source)| source.is_complete());
+            self.members.iter().filter(|(_, source)| source.is_idle(now, poll)).collect();
+        idle.sort_by_key(|(_, source)| source.is_seed);
+        let open = self.open_chunks(held, first);
         let (id, wanted) = idle.into_iter().find_map(|(id, source)| {
-            let wanted = self.wanted(source, held, first);
+            let count =
+                if source.is_seed { CHUNKS_PER_REQUEST } else { open.len() / MISSING_PER_NAMED };
+            let of_source = source.held.as_ref()?;
+            let open = open.iter().take_while(|(holders, _)| !source.is_seed || *holders == 0);
+            let wanted =
+                open.map(|(_, number)| *number).filter(|number| of_source.contains(*number));
+            let wanted: Vec<_> = wanted.take(count.clamp(1, CHUNKS_PER_REQUEST)).collect();
             (!wanted.is_empty()).then_some((*id, wanted))
         })?;
-        self.members.entry(id).or_default().request = Some(wanted.clone());
+        let source = self.members.entry(id).or_default();
+        (source.request, source.asked_at) = (Some(wanted.clone()), Some(now));
         Some(Request::Fetch(id, wanted))
     }
 
-    /// The chunks to ask a member for, the rarest first.
-    fn wanted(&self, source: &Source, held: &ChunkSet, first: usize) -> Vec<usize> {
-        let Some(of_source) = &source.held else { return Vec::new() };
-        let is_requested = |number| {
-            let mut running = self.members.values().filter_map(|source| source.request.as_ref());
-            running.any(|request| request.contains(&number))
-        };
-        let holders = |number: usize| {
-            let others = self.members.values().filter(|source| !source.is_complete());
-            others.filter(|source| source.held.as_ref().is_some_and(|h| h.contains(number))).count()
-        };
-        let missing = held.missing().filter(|number| of_source.contains(*number));
-        let mut wanted: Vec<_> = missing
-            .filter(|number| !is_requested(*number))
-            .map(|number| (holders(number), number < first, number))
-            .filter(|(holders, ..)| !source.is_complete() || *holders == 0)
-            .collect();
-        wanted.sort_unstable();
-        wanted.into_iter().take(CHUNKS_PER_REQUEST).map(|(.., number)| number).collect()
+    /// Returns an interval that is short near the end, and grows again while no chunk comes.
+    fn poll_interval(&self, held: &ChunkSet, now: Instant) -> Duration {
+        let missing = u32::try_from(held.missing().count()).unwrap_or(u32::MAX);
+        let stalled =
+            self.progress_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        let interval = POLL_PER_CHUNK.saturating_mul(missing).max(self.chunk_time).max(stalled / 4);
+        interval.clamp(MIN_POLL, MAX_POLL)
+    }
+
+    /// Returns the missing chunks that no running call names, the rarest first. Each has the number of its holders that are
+    /// no seeds.
+    fn open_chunks(&self, held: &ChunkSet, first: usize) -> Vec<(usize, usize)> {
+        let mut taken = held.clone();
+        for number in self.members.values().filter_map(|source| source.request.as_ref()).flatten() {
+            taken.set(*number, true);
+        }
+        let others = self.members.values().filter(|source| !source.is_seed);
+        let others: Vec<_> = others.filter_map(|source| source.held.as_ref()).collect();
+        let holders = |number| others.iter().filter(|held| held.contains(number)).count();
+        let mut open: Vec<_> = taken.missing().map(|number| (holders(number), number)).collect();
+        open.sort_by_key(|(holders, number)| (*holders, *number < first));
+        open
     }
 
     /// Records the result of a call.
@@ -147,9 +179,16 @@ impl Sources {
         let Some(source) = self.members.get_mut(&member) else { return };
         source.request = None;
         match answer {
-            Answer::Held(held) => (source.held, source.described_at) = (Some(held), Some(now)),
-            Answer::Chunk => {}
-            Answer::NoChunk => source.not_before = Some(now + BUSY_PAUSE),
+            Answer::Held(held) => {
+                source.is_seed = source.held.is_none() && held.is_full();
+                (source.held, source.described_at) = (Some(held), Some(now));
+                self.progress_at.get_or_insert(now);
+            }
+            Answer::Chunk => {
+                self.chunk_time = now.saturating_duration_since(source.asked_at.unwrap_or(now));
+                self.progress_at = Some(now);
+            }
+            Answer::NoChunk => source.busy_at = Some(now),
             Answer::Failed => {
                 (source.held, source.not_before) = (None, Some(now + FAILURE_PAUSE));
             }

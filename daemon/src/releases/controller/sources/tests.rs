@@ -30,7 +30,7 @@ fn a_complete_member_is_asked_only_for_what_no_other_has() {
     let now = Instant::now();
     let mut sources = sources(&[(1, set(20, 0..20)), (2, set(20, 0..15))], now);
     let next = |sources: &mut Sources| sources.next(&set(20, []), 3, now);
-    assert_eq!(next(&mut sources), Some(Request::Fetch(id(2), (3..11).collect())));
+    assert_eq!(next(&mut sources), Some(Request::Fetch(id(2), vec![3])));
     assert_eq!(next(&mut sources), Some(Request::Fetch(id(1), (15..20).collect())));
     assert_eq!(next(&mut sources), None);
     // Without the other one it sends everything.
@@ -103,7 +103,11 @@ fn spread(nodes: u8, chunks: usize) -> (Duration, u32) {
                 &all,
                 &all.iter().take(3).copied().collect(),
             ));
-            (id(number), Node { held, sources, sent: SentChunks::default() })
+            let mut sent = SentChunks::default();
+            if number > 0 {
+                sent.set_fetched(release);
+            }
+            (id(number), Node { held, sources, sent })
         })
         .collect();
     // Calls that end at a time: the caller, the member that it asked, and the chunk.
@@ -156,4 +160,11 @@ fn the_first_holder_sends_little_more_than_one_copy() {
             "{nodes} nodes, {chunks} chunks: the first sent {sent}, all in {took:?}"
         );
     }
+}
+
+/// The bug: each node passed a chunk on to only one other, which learned of it half a second later.
+#[test]
+fn a_small_release_waits_for_no_timer() {
+    let (took, sent) = spread(11, 20);
+    assert!(sent == 20 && took < 20 * TRANSFER, "the first sent {sent}, all in {took:?}");
 }
