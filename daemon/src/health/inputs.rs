@@ -1,6 +1,6 @@
 //! The inputs of the rules, grouped by the cost of gathering them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
@@ -39,6 +39,8 @@ pub(crate) struct HealthInputs<'a> {
     pub(crate) nodes: Vec<wire::NodeStatusReply>,
     /// From [`InputCost::Status`] on.
     pub(crate) etcd: Option<Vec<wire::EtcdMemberStatus>>,
+    /// From [`InputCost::Status`] on: the reasons, apart from those in the state, why nodes do not get the cluster's release.
+    pub(crate) convergence_obstacles: BTreeMap<NodeId, String>,
     pub(crate) probes: HealthProbes,
 }
 
@@ -72,6 +74,7 @@ impl<'a> HealthInputs<'a> {
             cordoned: BTreeSet::new(),
             nodes: Vec::new(),
             etcd: None,
+            convergence_obstacles: BTreeMap::new(),
             probes: HealthProbes::default(),
         }
     }

@@ -1,11 +1,13 @@
 //! The rules that explain why a rollout, or the plan of one, does not proceed. Pure. They decide no step.
 
-use muster_state::rollout::{Disruption, NodeProgress, PauseReason, Rollout, RolloutPhase, view};
+use muster_state::rollout::{
+    BehindNode, Disruption, NodeProgress, PauseReason, Rollout, RolloutPhase, view,
+};
 use muster_state::rotation;
 use muster_types::NodeId;
 use muster_types::text::{counted, short_list};
 
-use super::finding::Finding;
+use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 
 /// Control-plane nodes that keep a quorum while one of them is away.
@@ -110,6 +112,20 @@ pub(super) fn awaited_nodes(inputs: &HealthInputs) -> Vec<Finding> {
         findings.push(finding(id, problem).with_next(next));
     }
     findings
+}
+
+/// Finds the nodes that lack the cluster's release, each with the reason.
+pub(super) fn behind(inputs: &HealthInputs) -> RuleOutcome {
+    let Some(convergence) = inputs.state.convergence(inputs.rollout_time) else {
+        return RuleOutcome::Omitted;
+    };
+    found(convergence.behind.iter().map(|BehindNode { node, obstacle }| {
+        let silence = inputs.silent.contains(node).then_some("it is down");
+        let observed = inputs.convergence_obstacles.get(node);
+        let why = silence.or(obstacle.as_ref().or(observed).map(String::as_str));
+        let (name, why) = (inputs.state.name_or_id(node), why.unwrap_or("it waits for its turn"));
+        Finding::on(&name, format!("{name} lacks {}: {why}", convergence.version))
+    }))
 }
 
 pub(super) fn closed_window(inputs: &HealthInputs) -> Option<Finding> {

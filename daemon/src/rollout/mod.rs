@@ -2,6 +2,7 @@
 
 pub mod call_flag;
 pub mod controller;
+pub(crate) mod convergence;
 pub mod disruptions;
 pub(crate) mod drain_preview;
 pub mod fleet_lock;

@@ -123,7 +123,7 @@ fn order(
             let is_proven = |other: &RolloutNode| {
                 other.progress == NodeProgress::Done && role(other) == role(node)
             };
-            let starts_twice = !rollout.nodes.iter().any(is_proven);
+            let starts_twice = !rollout.converges && !rollout.nodes.iter().any(is_proven);
             let last = match rollout.stage.filter(|_| role(node) == Some(Role::ControlPlane)) {
                 Some(UpgradeStage::ApiServers) => Stage::ApiServers,
                 Some(UpgradeStage::Controllers) => Stage::Controllers,

@@ -32,6 +32,9 @@ pub const NEWER_ROLLOUTS: FeatureLevel = FeatureLevel(3);
 /// The level of [`Command::ChangeSlot`], and of rollouts that overtake another.
 pub const SLOT_HOLDS: FeatureLevel = FeatureLevel(5);
 
+/// The level from which the leader brings nodes to the cluster's release.
+pub const CONVERGENCE: FeatureLevel = FeatureLevel(5);
+
 /// The level of [`Command::Recover`].
 pub const RECOVERY: FeatureLevel = FeatureLevel(3);
 

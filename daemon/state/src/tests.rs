@@ -4,6 +4,7 @@ mod admission;
 mod audit;
 mod checkpoint;
 mod config;
+mod convergence;
 mod encryption_key;
 mod etcd;
 pub(crate) mod events;

@@ -5,6 +5,7 @@ mod addresses;
 mod any_majority;
 mod bad_releases;
 mod clocks;
+mod convergence;
 mod copied_members;
 mod exactly_once;
 mod failures;

@@ -1,5 +1,6 @@
 //! Gathers the inputs of [`crate::health::conditions`], one function for each [`InputCost`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -19,13 +20,18 @@ use crate::etcd::clients;
 use crate::health::conditions;
 use crate::health::inputs::{HealthInputs, HealthProbes, InputCost};
 use crate::process::clock::cluster_now;
-use crate::rollout::observer::relevant;
+use crate::rollout::convergence;
+use crate::rollout::observer::{RolloutObserver, relevant};
 
 /// Time limit for the group to confirm that it has a majority.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Time limit for etcd to answer a check: less than an operator waits for the whole reply.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Nodes that one call asks why they lack the cluster's release, and the time limit for each.
+const MAX_ASKED_BEHIND: usize = 4;
+const BEHIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl OperatorContext {
     pub(super) async fn health(
@@ -104,8 +110,11 @@ impl OperatorContext {
         state: &'a ClusterState,
         limit: Duration,
     ) -> HealthInputs<'a> {
-        let (nodes, etcd) =
-            tokio::join!(self.status_of_all(caller, limit), self.etcd_statuses(state, limit));
+        let (nodes, etcd, convergence_obstacles) = tokio::join!(
+            self.status_of_all(caller, limit),
+            self.etcd_statuses(state, limit),
+            Box::pin(self.convergence_obstacles(state, limit.min(BEHIND_TIMEOUT)))
+        );
         let mut inputs = self.local_inputs(state);
         for member in state.members() {
             let at = nodes.binary_search_by_key(&member.name.as_str(), |node| node.name.as_str());
@@ -115,7 +124,32 @@ impl OperatorContext {
                 Ok(_) => inputs.silent.insert(member.id),
             };
         }
-        HealthInputs { nodes, etcd: Some(etcd), ..inputs }
+        HealthInputs { nodes, etcd: Some(etcd), convergence_obstacles, ..inputs }
+    }
+
+    /// Makes the checks that the leader makes before it upgrades a node to the cluster's release. Returns the failures.
+    async fn convergence_obstacles(
+        &self,
+        state: &ClusterState,
+        limit: Duration,
+    ) -> BTreeMap<NodeId, String> {
+        let Some(convergence) = state.convergence(self.group.deadline_time()) else {
+            return BTreeMap::new();
+        };
+        let mut free = convergence.behind.clone();
+        free.retain(|behind| behind.obstacle.is_none());
+        self.sort_by_liveness(&mut free, |behind| Some(behind.node));
+        let mut asked = Vec::new();
+        for node in free.into_iter().take(MAX_ASKED_BEHIND).map(|behind| behind.node) {
+            let mut observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+            let convergence = &convergence;
+            asked.push(async move {
+                let planned =
+                    convergence::plan(&mut observer, state, convergence, node, limit).await;
+                Some((node, planned.err()?))
+            });
+        }
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Returns the inputs of [`InputCost::Probes`], without the comparison of etcd's data.

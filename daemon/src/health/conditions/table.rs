@@ -368,4 +368,12 @@ pub(super) const CONDITIONS: &[Condition] = &[
         next: "members",
         rule: warnings::mixed_releases,
     },
+    Condition {
+        id: "release-convergence",
+        name: "every node has the cluster's release",
+        severity: Notice,
+        cost: Status,
+        next: "describe NODE",
+        rule: rollouts::behind,
+    },
 ];

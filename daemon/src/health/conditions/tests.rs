@@ -44,6 +44,7 @@ fn restart(state: &ClusterState, nodes: &[u8]) -> Rollout {
         nodes: nodes.iter().map(node).collect(),
         has_reencrypted: false,
         stage: None,
+        converges: false,
     }
 }
 

@@ -20,8 +20,8 @@ use tracing::{debug, info};
 
 use self::safeguards::Safeguards;
 use crate::raft::{GroupError, RaftGroup};
-use crate::rollout::holds;
 use crate::rollout::observer::{RolloutObserver, relevant};
+use crate::rollout::{convergence, holds};
 
 /// Interval between two observations.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -46,7 +46,10 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     let holds = stop.run_until_cancelled(Box::pin(holds::run(observer.without_history())));
-    tokio::join!(holds, Box::pin(run_rollouts(operators, observer, &stop)));
+    let members = Arc::clone(&operators);
+    let converging = convergence::run(observer.without_history(), move || members.liveness());
+    let converging = stop.run_until_cancelled(Box::pin(converging));
+    tokio::join!(holds, converging, Box::pin(run_rollouts(operators, observer, &stop)));
 }
 
 async fn run_rollouts(

@@ -211,7 +211,7 @@ impl Safeguards {
         let is_fresh =
             self.copied_for.is_some_and(|(id, at)| id == rollout.id && at.elapsed() < MAX_COPY_AGE);
         // That copy would replace the one from before the last upgrade, and no operator would know.
-        let is_routine = rollout.disruption.is_routine();
+        let is_routine = rollout.disruption.is_routine() || rollout.converges;
         if has_begun || is_fresh || is_routine || !control_plane.contains(node) {
             return Ok(());
         }

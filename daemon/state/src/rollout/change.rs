@@ -73,6 +73,7 @@ impl ClusterState {
             nodes,
             has_reencrypted: false,
             stage: start.stage.filter(|_| start.disruption.is_switch()),
+            converges: self.is_convergence(start),
         })
     }
 
@@ -118,6 +119,12 @@ impl ClusterState {
             return Err(refuse(
                 RefusalKind::NotAllowed,
                 "a node may announce the restart of its own machine or kubelet, and nobody else may",
+            ));
+        }
+        if self.is_convergence(start) && (start.nodes.len() > 1 || self.rollout().is_some()) {
+            return Err(refuse(
+                RefusalKind::Conflict,
+                "the cluster upgrades one node at a time by itself, and overtakes no rollout",
             ));
         }
         if let Disruption::Upgrade { release } = &start.disruption {
@@ -187,6 +194,7 @@ impl ClusterState {
         let serves_updater = self.serves_updater();
         let outcome = self.change_rollout(at, step.rollout, |rollout| {
             rollout.step(at, &step.step)?;
+            rollout.end_unattended(at);
             // No person attends it, and a pause would hold back all other rollouts.
             if serves_updater && matches!(step.step, RolloutStep::FreeSlot { failure: Some(_), .. })
             {
@@ -285,6 +293,7 @@ impl ClusterState {
                 changed.phase = RolloutPhase::Finished;
                 self.continue_rotation(at, &changed);
             }
+            self.absorb_convergence(&mut changed);
             let level = self.feature_level();
             self.rollouts.end(changed, level);
             self.continue_deferred(at);

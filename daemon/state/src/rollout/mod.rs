@@ -7,6 +7,8 @@
 
 mod audit;
 mod change;
+mod cluster_release;
+mod convergence;
 mod deferral;
 mod drain;
 mod gate;
@@ -39,6 +41,7 @@ use muster_types::kubernetes::UpgradeStage;
 use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
+pub use convergence::{BehindNode, Convergence};
 pub use drain::DrainState;
 pub use gate::{
     DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
@@ -270,6 +273,9 @@ pub struct Rollout {
     /// In an upgrade or a rollback in stages: the present one. The progress of the nodes is that in this stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<UpgradeStage>,
+    /// The leader has started it, to bring a node to the cluster's release.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub converges: bool,
 }
 
 impl Rollout {

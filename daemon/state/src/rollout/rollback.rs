@@ -51,6 +51,16 @@ impl UpgradeHistory {
         }
     }
 
+    /// Adds nodes to the good state of this release. Later groups stay, so a rollback still undoes an operator's upgrade.
+    fn converge(&mut self, release: Digest, nodes: BTreeSet<NodeId>) {
+        match self.0.iter_mut().rfind(|group| group.is_finished && group.release == release) {
+            Some(good) => good.nodes.extend(nodes),
+            // The nodes of that upgrade are no members any more.
+            None if !nodes.is_empty() => self.upgrade(release, nodes, true),
+            None => {}
+        }
+    }
+
     /// Takes nodes out of the last group.
     fn undo(&mut self, nodes: &BTreeSet<NodeId>) {
         let undone = self.0.pop_if(|last| {
@@ -76,6 +86,9 @@ impl ClusterState {
             let nodes: BTreeSet<_> = switched.map(|node| node.node).collect();
             let is_over = self.rollout().is_none_or(|current| current.id != rollout.id);
             match rollout.disruption {
+                Disruption::Upgrade { release } if rollout.converges => {
+                    history.converge(release, nodes);
+                }
                 Disruption::Upgrade { release } if !nodes.is_empty() => {
                     history.upgrade(release, nodes, rollout.phase == RolloutPhase::Finished);
                 }
@@ -89,7 +102,7 @@ impl ClusterState {
     }
 
     /// Returns true if a member may have got the release of an upgrade, or has certainly left that of a rollback.
-    fn has_switched(&self, rollout: &Rollout, node: &RolloutNode) -> bool {
+    pub(super) fn has_switched(&self, rollout: &Rollout, node: &RolloutNode) -> bool {
         let Some(member) = self.member(&node.node) else { return false };
         if matches!(rollout.disruption, Disruption::Rollback { .. }) {
             return node.progress == NodeProgress::Done
@@ -160,7 +173,9 @@ impl ClusterState {
     }
 
     fn last_switch(&self) -> Option<(Digest, &Rollout)> {
-        self.rollouts().rev().find_map(|rollout| match rollout.disruption {
+        self.rollouts().rev().filter(|rollout| !rollout.converges).find_map(|rollout| match rollout
+            .disruption
+        {
             Disruption::Upgrade { release } | Disruption::Rollback { release } => {
                 Some((release, rollout.as_ref()))
             }

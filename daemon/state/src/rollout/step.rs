@@ -7,7 +7,7 @@ use muster_types::{NodeId, UnixMillis};
 
 use super::{
     Disruption, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode, RolloutObservation,
-    RolloutPhase, SettleTime, late_failure, obstacles, obstacles_of_holder, window,
+    RolloutPhase, SettleTime, convergence, late_failure, obstacles, obstacles_of_holder, window,
 };
 use crate::command::RolloutStep;
 use crate::{ClusterState, Member};
@@ -91,7 +91,8 @@ pub fn next_step(
     if rollout.phase != RolloutPhase::Running {
         return RolloutDecision::Wait(waits);
     }
-    if let Some(halt) = late_failure::halt(state, rollout, observed) {
+    let halt = late_failure::halt(state, rollout, observed);
+    if let Some(halt) = halt.or_else(|| convergence::halt(state, rollout, now)) {
         return RolloutDecision::Propose(halt);
     }
     if rollout.must_reencrypt() {

@@ -117,6 +117,17 @@ pub async fn summaries(
     Ok(all)
 }
 
+/// Returns the version of a node's kubelet; `None` if it has no Node.
+pub async fn kubelet_version(
+    client: &mut KubernetesApiClient,
+    name: &muster_types::NodeName,
+) -> Result<Option<String>, ApiError> {
+    match client.get(&format!("{PATH}/{name}")).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        node => Ok(Some(version(&node?, "kubeletVersion"))),
+    }
+}
+
 /// The owner of a cordon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CordonOwner {
