@@ -283,6 +283,12 @@ impl ReleaseManifest {
         self.components.iter().find(|component| component.name.as_str() == name)
     }
 
+    /// Returns true if it has this program, as a component or packed into one.
+    pub fn has_program(&self, name: &str) -> bool {
+        let mut packed = self.components.iter().flat_map(|component| &component.packed);
+        self.component(name).is_some() || packed.any(|program| program.name.as_str() == name)
+    }
+
     /// Returns the chunks of all programs. A chunk's number is its position here.
     pub fn chunks(&self) -> impl Iterator<Item = ReleaseChunk<'_>> {
         self.components.iter().flat_map(ReleaseComponent::chunks)

@@ -46,7 +46,7 @@ impl OperatorContext {
         if let (Some(target), Disruption::Upgrade { release }) = (target, &plan.disruption) {
             let stored = self.node_calls.releases.staged(release).await;
             let brings = |name: &str| {
-                stored.as_ref().is_some_and(|stored| stored.manifest().component(name).is_some())
+                stored.as_ref().is_some_and(|stored| stored.manifest().has_program(name))
             };
             let etcd = state.members().filter_map(|member| member.etcd.as_ref()?.version.parse());
             warnings.extend(outdated_components((&nodes, etcd), target, brings));

@@ -11,7 +11,7 @@ use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::spec::NodeSpec;
 use muster_kubernetes::units::UnitDefinition;
 use muster_kubernetes::{release, release_runtime, units};
-use muster_release::{Digest, RUNTIME};
+use muster_release::Digest;
 use muster_state::feature_level::SUPPORTED;
 use muster_types::Role;
 use muster_types::error::chain;
@@ -222,9 +222,8 @@ pub(super) async fn check_upgrade(
     let directory = StateDir::kubernetes_in(&paths.state_dir);
     let host = KubernetesHost::inspect(installed, &directory);
     let stored = releases.staged(digest).await.ok_or("the release was removed")?;
-    let runtime = stored.manifest().component(RUNTIME).map_or(&[][..], |found| &found.packed);
-    let is_packed = |name: &str| runtime.iter().any(|program| program.name.as_str() == name);
-    release_runtime::check_return_to_installed(&host, is_packed).await?;
+    release_runtime::check_return_to_installed(&host, |name| stored.manifest().has_program(name))
+        .await?;
     let Some(version) = &stored.manifest().kubernetes else {
         return units::check_return_to_installed(&host).await;
     };
