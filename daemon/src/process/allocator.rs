@@ -38,7 +38,7 @@ pub fn configure() {
 /// Lets the heap reuse large buffers until it is dropped. Only one may exist.
 ///
 /// A chunk of a release passes through about five buffers of 1 MiB. In a mapping of its own, each costs 256 page faults:
-/// 0.8 ms on a virtual machine, more than its encryption.
+/// 0.8 ms on a virtual machine.
 #[derive(Debug)]
 pub(crate) struct BulkTransfer(());
 

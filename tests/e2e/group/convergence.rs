@@ -55,6 +55,7 @@ fn a_node_that_joins_or_was_skipped_gets_the_release_and_a_failure_is_not_repeat
             audit.lines().filter(|line| line.contains("disrupt-node") && line.contains("worker-2"));
         ensure!(attempts.count() == 1, "{audit}");
 
+        cluster.run("node remove worker-4 --yes")?.success()?;
         cluster.run("rollback --settle 1s --allow-outage --watch")?.success()?;
         until_running(&cluster, "worker-3", "0.1.0")?;
         let status = cluster.run("status")?;

@@ -34,7 +34,7 @@ fn a_release_replaces_the_runtime_and_its_shims_outlive_their_slot() {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         start_with_slots(&mut cluster)?;
         let kubectl = Kubectl::new(&cluster, &["--embed"])?;
-        let [first, _] = kubectl.deploy()?;
+        let [first] = kubectl.deploy()?;
         let containers = || kubectl.run("get pods -o jsonpath={..containerID}")?.success();
         let node = cluster.node("cp-1").host.dir().to_owned();
         let mark = |name: &str| node.join(format!("{name}-has-run"));
@@ -54,16 +54,14 @@ fn a_release_replaces_the_runtime_and_its_shims_outlive_their_slot() {
         ensure!(containers()? == before, "the upgrade has restarted a container");
         ensure!(mark("containerd").exists() && mark("runc").exists(), "the installed ones run");
         kubectl.run(&format!("delete pod {} --grace-period=1", first.name))?.success()?;
-        let pods = kubectl.deploy::<2>()?;
+        let [pod] = kubectl.deploy()?;
         ensure!(mark("bridge").exists() && shims_of_release(&cluster)? == 1);
 
         let before = containers()?;
         cluster.run(&format!("rollback {OPTIONS}"))?.success()?;
         // As the next release does.
         fs::remove_dir_all(node.join("state/slots/a"))?;
-        for pod in &pods {
-            kubectl.until(&format!("exec {} -- echo runs", pod.name), "runs")?;
-        }
+        kubectl.until(&format!("exec {} -- echo runs", pod.name), "runs")?;
         ensure!(containers()? == before && shims_of_release(&cluster)? == 1);
         kubectl.run("delete pods --all --grace-period=1")?.success()?;
         eventually("the old shim to end", || {

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+mod completion;
 mod crash_loops;
 mod machine;
 mod process;
