@@ -10,6 +10,7 @@ pub mod audit;
 pub mod config;
 pub mod etcd;
 pub mod health;
+pub mod install;
 pub mod kubernetes;
 pub mod machine;
 pub mod membership;

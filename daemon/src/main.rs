@@ -5,8 +5,9 @@ use std::panic;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use muster_types::error::chain;
+use musterd::install;
 use musterd::membership::node_reset;
 use musterd::node::compose::{self, ShutdownReason};
 use musterd::pki::operator_reset;
@@ -110,19 +111,26 @@ fn run(outputs: &Outputs) -> Exit {
 
 /// Runs a command for the console, which starts no node.
 fn run_command(command: &MusterdCommand, args: &Args, outputs: &Outputs) -> ExitCode {
-    let result = prepare::state_dir(args).and_then(|state_dir| match command {
-        MusterdCommand::Operator(OperatorCommand::Reset(reset)) => {
-            migration::check(&state_dir)?;
-            operator_reset::run(reset, &state_dir)
-        }
+    let say = |line: &str| outputs.stderr.print(&format!("musterd: {line}"));
+    let result = match command {
+        MusterdCommand::Install(options) => install::install(args, options, &say),
+        MusterdCommand::Uninstall { purge } => install::uninstall(args, *purge),
+        MusterdCommand::Man { directory } => clap_mangen::generate_to(Args::command(), directory)
+            .map(|()| format!("wrote the man pages to {}", directory.display()))
+            .map_err(|error| FatalError::start("write the man pages", error)),
+        MusterdCommand::Operator(OperatorCommand::Reset(reset)) => prepare::state_dir(args)
+            .and_then(|state_dir| {
+                migration::check(&state_dir)?;
+                operator_reset::run(reset, &state_dir)
+            }),
         MusterdCommand::Migrate if args.check => Err(FatalError::Machine(
             "`migrate` has no --check; `musterd --check` reports whether it is needed".to_owned(),
         )),
-        MusterdCommand::Migrate => migration::run(&state_dir),
-    });
+        MusterdCommand::Migrate => prepare::state_dir(args).and_then(|dir| migration::run(&dir)),
+    };
     match result {
         Ok(message) => {
-            outputs.stderr.print(&format!("musterd: {message}"));
+            say(&message);
             ExitCode::SUCCESS
         }
         Err(fatal) => {

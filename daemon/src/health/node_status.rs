@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_init::units::{UnitName, UnitPhase, UnitStatus};
 use muster_messages::operator as wire;
@@ -17,16 +18,22 @@ use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::port_probes::PortProber;
 use crate::health::status::readiness::{RaftReadiness, ReadinessInputs, unit_reason, waiting_for};
 use crate::health::status::{
-    ConfigStatus, NodeStatus, OtherClusterContact, PublishedUnit, ReleaseStatus, SnapshotStatus,
-    StatusReader, UnitCertificate,
+    ConfigStatus, NodeLifecycleStage, NodeStatus, OtherClusterContact, PublishedUnit,
+    ReleaseStatus, SnapshotStatus, StatusReader, UnitCertificate,
 };
 use crate::membership::instances::CallerInstances;
 use crate::process::clock;
+use crate::process::service_status::{self, ServiceStatus};
+use crate::process::tick::next_tick;
 use crate::process::version::VERSION;
+
+/// Interval at which the status of the systemd service is compared. People read it.
+const SERVICE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Provides this node's status.
 #[derive(Debug)]
@@ -58,6 +65,26 @@ impl NodeStatusProvider {
     /// Returns the one thing that this node waits for; `None` if it is ready.
     pub fn waiting_for(&self) -> Option<String> {
         waiting_for(&self.readiness_inputs())
+    }
+
+    /// Keeps the status of the systemd service current, until `stop`.
+    pub(crate) async fn tell_systemd(self: Arc<Self>, stop: CancellationToken) {
+        if !service_status::is_wanted() {
+            return stop.cancelled().await;
+        }
+        let mut told = None;
+        while !stop.is_cancelled() {
+            let is_member = self.status.get(|node| node.stage == NodeLifecycleStage::Member);
+            let status = match self.waiting_for() {
+                None => ServiceStatus::Ready,
+                Some(condition) if is_member => ServiceStatus::Joined(condition),
+                Some(condition) => ServiceStatus::Outside(condition),
+            };
+            if told.as_ref() != Some(&status) && status.publish() {
+                told = Some(status);
+            }
+            stop.run_until_cancelled(next_tick(SERVICE_STATUS_INTERVAL)).await;
+        }
     }
 
     fn port_prober(&self) -> PortProber {

@@ -166,6 +166,19 @@ fn delete_state(state_dir: &Path) -> io::Result<()> {
     result.and(empty(state_dir, &kept))
 }
 
+/// Deletes all of a stopped node's state, and kubelet's. Mounts stay. The format goes last, so that it can be repeated.
+pub(crate) fn erase(state_dir: &Path) -> io::Result<()> {
+    if StateDir::kubernetes_in(state_dir).exists() {
+        empty(Path::new(KUBELET_DIR), &[])?;
+    }
+    delete_state(state_dir)?;
+    let links = OWN_DISKS.into_iter().filter(|name| state_dir.join(name).is_symlink());
+    let mut kept: Vec<_> = links.chain(["lost+found", "format"]).collect();
+    empty(state_dir, &kept)?;
+    kept.pop();
+    empty(state_dir, &kept)
+}
+
 /// Deletes the content of a directory, except for the entries `kept`.
 fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
     let directory = match fs::File::open(path) {

@@ -147,6 +147,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         instances: CallerInstances::default(),
     };
     let (node_calls, restart) = node_calls(node_status, log, &prepared.paths);
+    tasks.spawn("service-status", Arc::clone(&node_calls.status).tell_systemd(stop.clone()));
     let hello_handler = Arc::new(HelloService {
         node_status: Arc::clone(&node_calls.status),
         status: status.clone(),
@@ -160,9 +161,8 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     });
     let handler = Arc::clone(&hello_handler) as Arc<dyn HelloHandler>;
     let hello_service = hello::AuthenticatingHelloServer::new(handler).service();
-    let node_service = service(node_server(&node_calls));
-    let quic = quic.with_rejections(rejections);
-    endpoint_tasks.spawn("endpoint", quic.run(hello_service, node_service, stop_endpoint.clone()));
+    let (quic, calls) = (quic.with_rejections(rejections), service(node_server(&node_calls)));
+    endpoint_tasks.spawn("endpoint", quic.run(hello_service, calls, stop_endpoint.clone()));
 
     let lock = Arc::clone(&prepared.state);
     let member = MemberRuntime {

@@ -1,8 +1,9 @@
 //! The command line of `musterd`.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand, ValueEnum};
@@ -11,6 +12,12 @@ use muster_types::NodeName;
 
 use crate::pki::operator_reset::Reset;
 use crate::process::version::VERSION;
+
+/// The configuration of an installed node.
+pub(crate) const DEFAULT_CONFIG: &str = "/etc/muster/node.yaml";
+
+/// The value of `--config` for standard input.
+pub(crate) const STDIN: &str = "-";
 
 /// Returns the text of `--version`. `musterctl release build` reads it.
 fn long_version() -> &'static str {
@@ -25,13 +32,13 @@ fn long_version() -> &'static str {
 pub struct Args {
     #[command(subcommand)]
     pub command: Option<MusterdCommand>,
-    /// The configuration file, the same on every node
+    /// The configuration file, the same on every node; for `install` also - for standard input
     #[arg(
         long,
         global = true,
         value_name = "FILE",
-        value_parser = absolute_path(),
-        default_value = "/etc/muster/node.yaml"
+        value_parser = config_path(),
+        default_value = DEFAULT_CONFIG
     )]
     pub config: PathBuf,
     /// Directory for this node's identity, Raft log and etcd data [default: machine.stateDir of the
@@ -59,6 +66,18 @@ pub struct Args {
 /// Commands for the console of a machine. Without one, `musterd` runs the node.
 #[derive(Debug, Clone, Subcommand)]
 pub enum MusterdCommand {
+    Install(InstallOptions),
+    /// Stop the node and its pods, and remove the service. The data stays
+    Uninstall {
+        /// Also delete node.yaml and the state directory, with the node's keys and etcd's data
+        #[arg(long)]
+        purge: bool,
+    },
+    /// Write the man pages into a directory, for packages
+    #[command(hide = true)]
+    Man {
+        directory: PathBuf,
+    },
     /// Repair the access of operators
     #[command(subcommand)]
     Operator(OperatorCommand),
@@ -67,6 +86,32 @@ pub enum MusterdCommand {
     /// Stop musterd on all nodes, run this on each, then start them. The original is kept in
     /// before-migration in the state directory. It is safe to repeat, also after an interruption.
     Migrate,
+}
+
+/// Check this machine, install the node as a systemd service, and start it
+///
+/// It returns when the node is ready, or says what the node waits for. It is safe to repeat: the node
+/// restarts only if its configuration or its service has changed.
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    musterd install --config node.yaml\n  \
+    ssh root@cp-1 musterd install --config - <node.yaml")]
+pub struct InstallOptions {
+    /// Wait this long for the node to be ready, and exit with 75 if it is not
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub wait: Option<Duration>,
+    /// Switch a member to the binaries of this package. It restarts at once, outside of any rollout
+    #[arg(long)]
+    pub replace_binaries: bool,
+    /// Passed on to the service: this node's name
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<NodeName>,
+    /// Passed on to the service: the only address to use
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
+    /// Passed on to the service: the etcd snapshot to bootstrap from
+    #[arg(long, value_name = "FILE", value_parser = absolute_path())]
+    pub restore_etcd: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -87,6 +132,16 @@ pub enum LogFormat {
 /// directory, so a relative one would name another file there.
 fn absolute_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(std::path::absolute)
+}
+
+fn config_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new()
+        .try_map(|path| if path == Path::new(STDIN) { Ok(path) } else { std::path::absolute(path) })
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let parsed = text.parse::<jiff::SignedDuration>().ok();
+    parsed.and_then(|it| it.try_into().ok()).ok_or("write it as 90s or 10m")
 }
 
 #[cfg(test)]

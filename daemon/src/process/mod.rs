@@ -11,6 +11,7 @@ pub mod fatal;
 pub mod log_output;
 pub mod open_files;
 pub mod restart;
+pub(crate) mod service_status;
 pub mod tasks;
 pub mod throttle;
 pub(crate) mod tick;

@@ -46,7 +46,7 @@ pub async fn problems(
     found.extend(address_problem(network, address));
     found.extend(runtime_problems(host, network));
     if statvfs("/var/lib").is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        found.push("/var/lib is read-only: under systemd, install the drop-in deploy/kubernetes/musterd.conf".to_owned());
+        found.push("/var/lib is read-only: under systemd, run `musterd install` again".to_owned());
     }
     let controllers = read_lossy("/sys/fs/cgroup/cgroup.controllers")
         .or_else(|| read_lossy("/proc/self/cgroup"))

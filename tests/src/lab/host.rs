@@ -220,7 +220,7 @@ impl LabHost {
         Ok(())
     }
 
-    /// Reserves these ports, so that no outgoing connection gets them, as `deploy/muster.sysctl.conf`
+    /// Reserves these ports, so that no outgoing connection gets them, as `musterd install`
     /// does. An empty list reserves none.
     pub fn reserve_ports(&self, ports: &str) -> Result<()> {
         let write = "echo \"$0\" >/proc/sys/net/ipv4/ip_local_reserved_ports";

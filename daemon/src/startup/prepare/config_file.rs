@@ -16,6 +16,7 @@ use ring::digest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::name::NameSources;
+use crate::process::args::STDIN;
 use crate::process::fatal::FatalError;
 
 /// Time limit for a program that passes the configuration through a FIFO.
@@ -23,7 +24,7 @@ const FIFO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The configuration file of this node.
 #[derive(Debug)]
-pub(super) struct ConfigFile {
+pub(crate) struct ConfigFile {
     path: PathBuf,
     text: String,
 }
@@ -41,6 +42,24 @@ pub(super) struct Configured {
 impl ConfigFile {
     pub(super) fn read(path: &Path) -> Result<Self, FatalError> {
         Ok(Self { path: path.to_owned(), text: read(path)? })
+    }
+
+    /// Reads a file of any owner and mode, or standard input, for a private copy.
+    pub(crate) fn read_source(path: &Path) -> Result<Self, FatalError> {
+        let is_stdin = path == Path::new(STDIN);
+        let name = if is_stdin { Path::new("(standard input)") } else { path };
+        let text = if is_stdin {
+            read_text(io::stdin())
+        } else {
+            fs::File::open(path).and_then(read_text)
+        };
+        let text =
+            text.map_err(|source| FatalError::ReadConfig { path: name.to_owned(), source })?;
+        Ok(Self { path: name.to_owned(), text })
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
     }
 
     /// Returns the name that the document gives to this node.
@@ -145,15 +164,19 @@ fn read(path: &Path) -> Result<String, FatalError> {
             meta.uid()
         )));
     }
-    // Reads one byte more than allowed, so that the parser reports a file that is too long.
-    let limit = u64::try_from(MAX_BYTES).unwrap_or(u64::MAX).saturating_add(1);
     if meta.file_type().is_fifo() {
         wait_for_writer(&file).map_err(read)?;
     }
     rustix::io::ioctl_fionbio(&file, false).map_err(|error| read(error.into()))?;
+    read_text(file).map_err(read)
+}
+
+fn read_text(source: impl io::Read) -> io::Result<String> {
+    // Reads one byte more than allowed, so that the parser reports a file that is too long.
+    let limit = u64::try_from(MAX_BYTES).unwrap_or(u64::MAX).saturating_add(1);
     let mut bytes = Vec::new();
-    io::Read::take(file, limit).read_to_end(&mut bytes).map_err(read)?;
-    String::from_utf8(bytes).map_err(|error| read(io::Error::other(describe_encoding(&error))))
+    source.take(limit).read_to_end(&mut bytes)?;
+    String::from_utf8(bytes).map_err(|error| io::Error::other(describe_encoding(&error)))
 }
 
 /// Waits for the first bytes of a FIFO.

@@ -34,7 +34,8 @@ pub use identity::BirthPromises;
 pub use token::NodeToken;
 pub use wait::{StartupBlocker, wait};
 
-use self::config_file::{ConfigFile, Configured};
+pub(crate) use self::config_file::ConfigFile;
+use self::config_file::Configured;
 use self::name::{NameChoice, NameSources};
 use crate::etcd::restore::{self, EtcdRestoreSource};
 use crate::membership::file::NodeMembership;
@@ -126,6 +127,11 @@ pub fn state_dir(args: &Args) -> Result<PathBuf, FatalError> {
 /// and etcd to [`CheckedStartup::check_machine`].
 pub fn check(args: Args) -> Result<CheckedStartup, StartupBlocker> {
     let file = ConfigFile::read(&args.config)?;
+    check_file(args, &file)
+}
+
+/// Like [`check`], for a configuration that has been read.
+pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup, StartupBlocker> {
     let sources = NameSources { given: args.name.or(file.hostname()?), host: facts::hostname() };
     let state_dir = match args.state_dir {
         Some(given) => given,
@@ -269,6 +275,19 @@ fn cannot_listen(problem: &ports::PortProblem) -> FatalError {
 }
 
 impl CheckedStartup {
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    pub(crate) fn state_dir(&self) -> &Path {
+        &self.state_dir
+    }
+
+    /// Returns the id of the configuration's token.
+    pub(crate) fn token_id(&self) -> &muster_pki::token::TokenId {
+        &self.token.id
+    }
+
     /// Logs what does not keep this node from starting, but needs an operator.
     pub fn log_warnings(&self) {
         if StateDir::is_volatile(&self.state_dir) {
@@ -487,7 +506,7 @@ fn find_etcd(
 }
 
 /// Loads the membership from the state directory.
-fn load_membership(dir: &Path) -> Result<Option<NodeMembership>, FatalError> {
+pub(crate) fn load_membership(dir: &Path) -> Result<Option<NodeMembership>, FatalError> {
     NodeMembership::load(&StateDir::membership_in(dir))
         .map_err(|error| FatalError::state(dir, muster_types::error::chain(&error), &error))
 }

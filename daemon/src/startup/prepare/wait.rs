@@ -9,6 +9,7 @@ use tracing::{info, warn};
 use super::{CheckedStartup, check};
 use crate::process::args::Args;
 use crate::process::fatal::FatalError;
+use crate::process::service_status::ServiceStatus;
 
 /// Interval of the attempts. One runs `etcd --version` at most.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,6 +90,7 @@ impl WaitLog {
         if self.condition.as_deref() != Some(condition) {
             self.condition = Some(condition.to_owned());
             warn!(waiting_for = condition, "cannot start yet");
+            ServiceStatus::Outside(condition.to_owned()).publish();
         }
     }
 

@@ -1,0 +1,92 @@
+//! Follows a started node until it is ready, or until it is clear what it waits for.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::systemd::ServiceState;
+use crate::process::fatal::FatalError;
+use crate::process::service_status::ServiceStatus;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time for a node outside of a cluster: the search, and a bootstrap or a join. After it, the node waits for other
+/// machines, which the same script may install next.
+const OUTSIDE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for a member to start etcd and Kubernetes.
+const MEMBER_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Time after which a service that does not run has failed. systemd starts it again after 2 s.
+const STOPPED_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the last line for the operator. `wait` is the value of `--wait`.
+pub(super) fn follow(wait: Option<Duration>, say: &dyn Fn(&str)) -> Result<String, FatalError> {
+    let started = Instant::now();
+    let (mut first_status, mut last, mut stopped) = (None, None, Duration::ZERO);
+    loop {
+        let service = ServiceState::query()?;
+        let status = ServiceStatus::read(&service.status).filter(|_| service.is_running);
+        if !service.is_running {
+            stopped += POLL_INTERVAL;
+        }
+        if stopped >= STOPPED_TIMEOUT {
+            return Err(FatalError::Missing(
+                "the service is installed, but musterd exits; `journalctl -u musterd` has the reason".to_owned(),
+            ));
+        }
+        // A slow machine may need long for the first status.
+        first_status = first_status.or(status.is_some().then(Instant::now));
+        let elapsed =
+            if wait.is_some() { started } else { first_status.unwrap_or(started) }.elapsed();
+        if let Some(outcome) = outcome(status.as_ref(), elapsed, wait) {
+            return outcome.map_err(FatalError::Missing);
+        }
+        if let Some(status) = status.filter(|status| last.as_ref() != Some(status)) {
+            say(&format!("the node {status}"));
+            last = Some(status);
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns `None` while it is worth waiting.
+fn outcome(
+    status: Option<&ServiceStatus>,
+    elapsed: Duration,
+    wait: Option<Duration>,
+) -> Option<Result<String, String>> {
+    let limit = match status {
+        Some(ServiceStatus::Ready) => {
+            return Some(Ok("the node has joined and is ready".to_owned()));
+        }
+        Some(ServiceStatus::Outside(_)) => OUTSIDE_TIMEOUT,
+        Some(ServiceStatus::Joined(_)) | None => MEMBER_TIMEOUT,
+    };
+    let state = status.map_or_else(|| "reports no status".to_owned(), ToString::to_string);
+    let line = format!(
+        "installed; the node {state}\nit continues by itself; see `systemctl status musterd`"
+    );
+    (elapsed >= wait.unwrap_or(limit)).then(|| if wait.is_some() { Err(line) } else { Ok(line) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_founder_returns_early_unless_it_is_told_to_wait() {
+        let (alone, joined) =
+            (ServiceStatus::Outside("2 more".into()), ServiceStatus::Joined("etcd".into()));
+        assert!(
+            outcome(Some(&alone), OUTSIDE_TIMEOUT, None)
+                .unwrap()
+                .unwrap()
+                .contains("waits for 2 more")
+        );
+        assert_eq!(outcome(Some(&joined), OUTSIDE_TIMEOUT, None), None);
+        let wait = Some(MEMBER_TIMEOUT);
+        assert_eq!(outcome(Some(&alone), OUTSIDE_TIMEOUT, wait), None);
+        outcome(Some(&alone), MEMBER_TIMEOUT, wait).unwrap().unwrap_err();
+        outcome(Some(&ServiceStatus::Ready), Duration::ZERO, wait).unwrap().unwrap();
+    }
+}

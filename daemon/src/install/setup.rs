@@ -1,0 +1,161 @@
+//! `musterd install`: checks first, then writes what differs, and restarts only for a change.
+
+use std::path::Path;
+use std::{env, io};
+
+use muster_files::PRIVATE_MODE;
+use muster_types::error::chain;
+
+use super::binaries::{NODE_PREFIX, PackageBinaries};
+use super::ownership::{self, STATE_DIR_FILE};
+use super::progress;
+use super::staging::StagedChanges;
+use super::sysctls::{NodeSysctls, SYSCTL_FILE};
+use super::systemd::{InstallLock, SERVICE, ServiceState, systemctl};
+use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE, UnitSettings};
+use crate::process::args::{Args, DEFAULT_CONFIG, InstallOptions};
+use crate::process::fatal::FatalError;
+use crate::startup::prepare::{self, CheckedStartup, ConfigFile, StartupBlocker};
+use crate::startup::state_dir::StateDir;
+
+/// Least room for the state of a new node, in MiB. etcd alone allocates 122 for its log.
+const MIN_FREE_MIB: u64 = 256;
+
+/// Installs and starts the node. `say` shows progress. Returns the last line for the operator.
+pub fn install(
+    args: &Args,
+    options: &InstallOptions,
+    say: &dyn Fn(&str),
+) -> Result<String, FatalError> {
+    let lock = InstallLock::acquire("install")?;
+    let node = Args {
+        name: options.name.clone().or(args.name.clone()),
+        address: options.address.or(args.address),
+        restore_etcd: options.restore_etcd.clone().or(args.restore_etcd.clone()),
+        check: true,
+        ..args.clone()
+    };
+    let file = ConfigFile::read_source(&args.config)?;
+    let checked = prepare::check_file(node.clone(), &file).map_err(StartupBlocker::into_fatal)?;
+    let is_member = ownership::check_cluster(&node, &checked)?;
+    ownership::check_files()?;
+    checked.check_machine()?;
+    let is_running = ServiceState::query()?.is_running;
+    if !is_running {
+        StateDir::check_not_in_use(checked.state_dir())?;
+    }
+    if !is_member {
+        check_room(checked.state_dir())?;
+    }
+    let files = node_files(&node, &checked, &file)?;
+    let binaries = new_binaries(is_member && !options.replace_binaries, say)?;
+    checked.log_warnings();
+    if args.check {
+        return Ok("configuration and machine checks passed".to_owned());
+    }
+
+    let config = checked.config();
+    let sysctls = NodeSysctls::of_machine(config.network.port, config.kubernetes.is_some());
+    let stage = || {
+        let mut changes = StagedChanges::default();
+        changes.directory(checked.state_dir(), 0o700)?;
+        let mut needs_restart = lock.needs_restart() || binaries.is_some();
+        for (path, text) in &files {
+            let mode = if *path == DEFAULT_CONFIG { PRIVATE_MODE } else { 0o644 };
+            needs_restart |= changes.file(Path::new(path), text.as_deref(), mode)?;
+        }
+        let has_new_sysctls = changes.file(Path::new(SYSCTL_FILE), Some(&sysctls.file()), 0o644)?;
+        if let Some(binaries) = &binaries {
+            binaries.copy_to(&changes.tree(Path::new(NODE_PREFIX))?)?;
+        }
+        lock.set_needs_restart(needs_restart)?;
+        Ok((changes, has_new_sysctls))
+    };
+    let (changes, has_new_sysctls) = stage().map_err(write_error("nothing was changed"))?;
+    changes.commit().map_err(write_error("the installation is incomplete"))?;
+    if has_new_sysctls {
+        sysctls.apply().iter().for_each(|warning| say(warning));
+    }
+
+    // It also reloads the units.
+    systemctl(&["enable", SERVICE])?;
+    if is_running && !lock.needs_restart() {
+        say("nothing has changed, so the node is not restarted");
+    } else {
+        let verb = if is_running { "restarting" } else { "starting" };
+        say(&format!(
+            "{verb} the {} node {} of the cluster {}",
+            config.role, config.name, config.cluster.name
+        ));
+        systemctl(&["restart", SERVICE])?;
+        lock.set_needs_restart(false).map_err(write_error("the node runs"))?;
+    }
+    drop(lock);
+    progress::follow(options.wait, say)
+}
+
+/// Returns the files whose change needs a restart, with `None` for one that must not exist.
+fn node_files(
+    args: &Args,
+    checked: &CheckedStartup,
+    file: &ConfigFile,
+) -> Result<[(&'static str, Option<String>); 5], FatalError> {
+    let (config, state_dir) = (checked.config(), checked.state_dir());
+    let (audit_file, etcd) = (config.audit.file.as_deref(), config.etcd.binary.as_deref());
+    let units = UnitSettings { args, state_dir, audit_file, etcd };
+    let (kubernetes, pods) =
+        config.kubernetes.is_some().then(|| units.kubernetes()).transpose()?.unzip();
+    Ok([
+        (DEFAULT_CONFIG, Some(file.text().to_owned())),
+        (STATE_DIR_FILE, Some(format!("{}\n", state_dir.display()))),
+        (KUBERNETES_FILE, kubernetes),
+        (PODS_FILE, pods),
+        (SERVICE_FILE, Some(units.service()?)),
+    ])
+}
+
+/// Returns the package's binaries if they are to replace the node's.
+fn new_binaries(
+    keeps_own: bool,
+    say: &dyn Fn(&str),
+) -> Result<Option<PackageBinaries>, FatalError> {
+    let package = env::current_exe().and_then(|musterd| PackageBinaries::next_to(&musterd));
+    let package = package.map_err(|error| {
+        FatalError::Machine(format!(
+            "cannot read the binaries next to musterd: {error}; install the whole package"
+        ))
+    })?;
+    let prefix = Path::new(NODE_PREFIX);
+    if package.are_in(prefix) {
+        return Ok(None);
+    }
+    if keeps_own && prefix.exists() {
+        say("the package has other binaries than the node, which keeps its own; upgrade with \
+             `musterctl upgrade --image`, or add --replace-binaries");
+        return Ok(None);
+    }
+    Ok(Some(package))
+}
+
+fn check_room(state_dir: &Path) -> Result<(), FatalError> {
+    let disk = state_dir.ancestors().find_map(|path| rustix::fs::statvfs(path).ok());
+    match disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >> 20) {
+        Some(free) if free < MIN_FREE_MIB => Err(FatalError::StateUnavailable {
+            path: state_dir.to_owned(),
+            problem: format!(
+                "its disk has {free} MiB free, and a node needs at least {MIN_FREE_MIB}; make room, or set \
+                 machine.stateDir"
+            ),
+        }),
+        _ => Ok(()),
+    }
+}
+
+fn write_error(consequence: &str) -> impl Fn(io::Error) -> FatalError {
+    move |error| {
+        FatalError::Missing(format!(
+            "cannot install: {}; {consequence}\nmake room or correct the cause, then repeat this command",
+            chain(&error)
+        ))
+    }
+}

@@ -1,0 +1,97 @@
+//! `musterd uninstall`: undoes `install`. Each step can be repeated.
+
+use std::path::Path;
+use std::{fs, io};
+
+use muster_files::parent;
+
+use super::binaries::NODE_PREFIX;
+use super::ownership::{self, GENERATED_FILES, STATE_DIR_FILE};
+use super::staging::{at, ignore_missing};
+use super::systemd::{InstallLock, SERVICE, systemctl};
+use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
+use crate::membership::node_reset;
+use crate::process::args::{Args, DEFAULT_CONFIG};
+use crate::process::fatal::FatalError;
+use crate::startup::state_dir::StateDir;
+
+/// kubelet's parent of all containers.
+const PODS_SLICE: &str = "kubepods.slice";
+
+/// Stops the node and removes its service; with `purge` also its data. Returns the text for the operator.
+pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
+    if args.check {
+        return Err(FatalError::Machine("`uninstall` has no --check".to_owned()));
+    }
+    let _lock = InstallLock::acquire("uninstall")?;
+    ownership::check_files()?;
+    let state_dir = args.state_dir.clone().or_else(|| ownership::installed_state_dir(args));
+    let state_dir = state_dir.filter(|path| path.exists());
+    if purge {
+        // The path may name another directory by now.
+        state_dir.as_deref().map_or(Ok(()), StateDir::check_layout)?;
+    }
+    let (is_installed, has_pods) =
+        (Path::new(SERVICE_FILE).exists(), Path::new(PODS_FILE).exists());
+    if is_installed {
+        systemctl(&["disable", "--now", SERVICE])?;
+        if has_pods {
+            systemctl(&["stop", PODS_SLICE])?;
+            // containerd's shims outlive the service. It fails if there are none.
+            systemctl(&["kill", "--signal=KILL", SERVICE]).ok();
+        }
+        // It fails for a unit that systemd has forgotten.
+        systemctl(&["reset-failed", SERVICE]).ok();
+    }
+    remove_service().map_err(|error| failed(&error))?;
+    systemctl(&["daemon-reload"])?;
+
+    let mut lines =
+        vec![if is_installed { "uninstalled" } else { "no service is installed" }.to_owned()];
+    if purge {
+        if let Some(path) = &state_dir {
+            StateDir::check_not_in_use(path)?;
+            node_reset::erase(path).map_err(|error| failed(&error))?;
+            // A mount point or a link stays.
+            fs::remove_dir(path).ok();
+            lines.push(format!(
+                "deleted the data in {}; if the cluster still lists this node, run `musterctl node remove`",
+                path.display()
+            ));
+        }
+        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE]).map_err(|error| failed(&error))?;
+        // The administrator's hooks stay.
+        fs::remove_dir(parent(Path::new(DEFAULT_CONFIG))).ok();
+    } else if let Some(path) = &state_dir {
+        lines.push(format!(
+            "kept {DEFAULT_CONFIG} and {}, with the node's keys: `musterd install` continues with them, and \
+             `musterd uninstall --purge` deletes them",
+            path.display()
+        ));
+    }
+    lines.extend(
+        has_pods.then(|| "reboot to clear the pods' mounts, links and firewall rules".to_owned()),
+    );
+    Ok(lines.join("\n"))
+}
+
+fn remove_service() -> io::Result<()> {
+    remove_files(&GENERATED_FILES)?;
+    for drop_in in [KUBERNETES_FILE, PODS_FILE] {
+        // The administrator's drop-ins stay.
+        fs::remove_dir(parent(Path::new(drop_in))).ok();
+    }
+    ignore_missing(fs::remove_dir_all(NODE_PREFIX)).map_err(at(Path::new(NODE_PREFIX)))
+}
+
+fn remove_files(paths: &[&str]) -> io::Result<()> {
+    paths
+        .iter()
+        .try_for_each(|path| ignore_missing(fs::remove_file(path)).map_err(at(Path::new(path))))
+}
+
+fn failed(error: &io::Error) -> FatalError {
+    FatalError::Missing(format!(
+        "cannot uninstall: {error}\ncorrect the cause, then repeat this command"
+    ))
+}

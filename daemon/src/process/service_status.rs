@@ -1,0 +1,76 @@
+//! The status line of the systemd service (`sd_notify(3)`). `systemctl status` shows it, and `musterd install` follows it.
+
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::{env, fmt, io};
+
+use muster_types::text::sanitize;
+
+const SOCKET: &str = "NOTIFY_SOCKET";
+
+const READY: &str = "ready";
+const JOINED: &str = "has joined, waits for ";
+const OUTSIDE: &str = "waits for ";
+
+/// How far a node has come. Each text reads well after "waits for".
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ServiceStatus {
+    /// It does not run as a member yet.
+    Outside(String),
+    Joined(String),
+    Ready,
+}
+
+/// Returns true if systemd listens.
+pub(crate) fn is_wanted() -> bool {
+    env::var_os(SOCKET).is_some()
+}
+
+impl ServiceStatus {
+    /// Returns true if systemd has got the status. Never blocks.
+    pub(crate) fn publish(&self) -> bool {
+        let send = || {
+            let name = env::var_os(SOCKET).ok_or(io::ErrorKind::NotFound)?;
+            let address = match name.as_bytes().strip_prefix(b"@") {
+                Some(name) => SocketAddr::from_abstract_name(name),
+                None => SocketAddr::from_pathname(&name),
+            };
+            let socket = UnixDatagram::unbound()?;
+            socket.set_nonblocking(true)?;
+            socket.send_to_addr(format!("STATUS={self}").as_bytes(), &address?)
+        };
+        send().is_ok()
+    }
+
+    pub(crate) fn read(line: &str) -> Option<Self> {
+        let after = |prefix| line.strip_prefix(prefix).map(str::to_owned);
+        let waiting = after(JOINED).map(Self::Joined).or_else(|| after(OUTSIDE).map(Self::Outside));
+        waiting.or_else(|| (line == READY).then_some(Self::Ready))
+    }
+}
+
+impl fmt::Display for ServiceStatus {
+    /// One line: a condition may have a peer's words, and systemd takes each line as an order.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Outside(condition) => write!(f, "{OUTSIDE}{}", sanitize(condition)),
+            Self::Joined(condition) => write!(f, "{JOINED}{}", sanitize(condition)),
+            Self::Ready => f.write_str(READY),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ServiceStatus::{self, Joined, Outside, Ready};
+
+    #[test]
+    fn a_status_is_one_line_and_is_read_as_it_was_written() {
+        for status in [Ready, Joined("etcd".to_owned()), Outside("ready".to_owned())] {
+            assert_eq!(ServiceStatus::read(&status.to_string()), Some(status));
+        }
+        assert_eq!(Outside("a\nb".to_owned()).to_string(), "waits for a b");
+        assert_eq!(ServiceStatus::read(""), None);
+    }
+}
