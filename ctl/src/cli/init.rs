@@ -302,7 +302,7 @@ impl Render for InitView {
             ),
         };
         let kubernetes = if self.has_kubernetes {
-            ", then musterctl kubeconfig\n\nBefore step 2, prepare the machines: docs/guide/install.md.\n\
+            ", then musterctl kubeconfig\n\nBefore step 2, install the package: docs/guide/install.md.\n\
              Keep a copy of node.yaml: a snapshot of etcd needs its encryption key."
         } else {
             ""
@@ -315,7 +315,7 @@ impl Render for InitView {
         format!(
             "Wrote the cluster {} to {directory}: node.yaml holds the token, keep operator.key \
              private.\n\nNext:\n  1. copy {config}, unchanged, to every machine ({nodes}, and \
-             workers,\n     whose names begin with worker-) as /etc/muster/node.yaml (mode 0600)\n  2. start musterd on each, in any order{limit}{reach}\n  \
+             workers,\n     whose names begin with worker-)\n  2. on each, `musterd install --config node.yaml`, in any order{limit}{reach}\n  \
              {}. musterctl health --wait{kubernetes}",
             self.cluster_name,
             if reach.is_empty() { 3 } else { 4 },

@@ -197,6 +197,12 @@ enum Command {
     Context(ContextCommand),
     Version(Version),
     Completion(Completion),
+    /// Write the man pages into a directory, for packages
+    #[command(hide = true, after_help = "Examples:\n  musterctl man /usr/local/share/man/man1")]
+    Man {
+        /// An existing directory
+        directory: std::path::PathBuf,
+    },
 }
 
 impl Command {
@@ -256,6 +262,7 @@ impl Command {
             | Self::Rollout(_)
             | Self::Cluster(_)
             | Self::Context(_)
+            | Self::Man { .. }
             | Self::Completion(_) => false,
         }
     }
@@ -328,7 +335,7 @@ async fn execute(
         Command::Status(status) => status.run(&mut api()?, out).await,
         Command::Health(health) => health.run(&mut api()?, global.timeout, out).await,
         Command::Kubeconfig(kubeconfig) => {
-            kubeconfig.run(&mut api()?, &global.endpoints, out).await
+            kubeconfig.run(&mut api()?, &global.endpoints, global.timeout, out).await
         }
         Command::Kubernetes(kubernetes) => kubernetes.run(&mut api()?, out).await,
         Command::Scheduling(scheduling) => scheduling.run(&mut api()?, out).await,
@@ -366,6 +373,9 @@ async fn execute(
         }
         Command::Version(version) => version.run(api, out).await,
         Command::Completion(completion) => completion.run(out),
+        Command::Man { directory } => {
+            Ok(clap_mangen::generate_to(with_examples(Cli::command()), directory)?)
+        }
         Command::Get(_) | Command::Apply(_) | Command::Explain(_) => {
             unreachable!("`resolve` has replaced them")
         }

@@ -1,6 +1,9 @@
 //! `token`: manages the tokens that admit nodes.
 
+mod worker_config;
+
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
@@ -10,10 +13,12 @@ use muster_pki::token::{Token, TokenId, TokenIdError};
 use muster_types::{NodeName, Role};
 use serde::Serialize;
 
+use self::worker_config::WorkerConfig;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{format_relative, now, rfc3339};
+use crate::files::PendingUserFile;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Create, list and revoke the tokens that admit nodes
@@ -36,6 +41,7 @@ pub(crate) enum TokenCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl token create --role worker --uses 1 --node-name worker-7\n  \
+    musterctl token create --role worker --node-config worker.yaml    then: musterd install --config worker.yaml\n  \
     musterctl token create --role control-plane --ttl 2h\n  \
     T=$(musterctl token create --role worker)        exactly the token, for a script")]
 pub(crate) struct Create {
@@ -56,6 +62,13 @@ pub(crate) struct Create {
     /// Text shown in the list of tokens
     #[arg(long, value_name = "TEXT", default_value = "", value_parser = parse::description)]
     description: String,
+    /// Write a worker's complete node.yaml with the token to this file, or - for standard output
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    node_config: Option<PathBuf>,
+    /// With --node-config: take the paths, subnets and pod network from this node.yaml [default: the defaults,
+    /// and the bundled Kubernetes]
+    #[arg(long, value_name = "FILE", value_parser = parse::path, requires = "node_config")]
+    from: Option<PathBuf>,
 }
 
 /// Parses a token id. Accepts a whole token too and drops its secret.
@@ -110,6 +123,14 @@ impl TokenCommand {
 impl Create {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let token = Token::generate_join_only();
+        // Whatever can fail does so before the cluster has the token.
+        let (mut config, mut file) = (None, None);
+        if let Some(path) = &self.node_config {
+            worker_config::check_roles(&self.roles)?;
+            file = (path != Path::new("-")).then(|| PendingUserFile::create(path)).transpose()?;
+            let gathered = WorkerConfig::gather(api, self.from.as_deref(), self.node_name.as_ref());
+            config = Some(gathered.await?.render(&token)?);
+        }
         let message = CreateTokenRequest {
             id: token.id().to_string(),
             verifier: token.verifier().to_bytes().to_vec(),
@@ -128,8 +149,18 @@ impl Create {
             )
             .await?;
         let details = token_of(api, reply.token)?;
-        let shown = out.show(&Created { token: token.expose().to_string(), details });
-        Ok(shown.map_err(|why| SecretLost { id: token.id().to_string(), why })?)
+        let lost = |why| SecretLost { id: token.id().to_string(), why };
+        match (config, file.zip(self.node_config)) {
+            (Some(config), Some((mut file, path))) => {
+                let written = file.write(config.as_bytes()).and_then(|()| file.commit());
+                written.map_err(|error| lost(io::Error::other(error)))?;
+                Ok(out.show(&WorkerConfigWritten { file: path, details })?)
+            }
+            (Some(config), None) => Ok(out.raw(config.as_bytes()).map_err(lost)?),
+            (None, _) => Ok(out
+                .show(&Created { token: token.expose().to_string(), details })
+                .map_err(lost)?),
+        }
     }
 }
 
@@ -159,6 +190,12 @@ fn token_of(api: &ApiClient, token: Option<operator::Token>) -> Result<TokenView
 #[derive(Serialize)]
 struct Created {
     token: String,
+    details: TokenView,
+}
+
+#[derive(Debug, Serialize)]
+struct WorkerConfigWritten {
+    file: PathBuf,
     details: TokenView,
 }
 
@@ -222,6 +259,18 @@ impl Render for Created {
             "Valid until {until} for: {}. The token is shown only this time: put it into \
              `machine.token` of the node's configuration.",
             self.details.roles.join(", ")
+        )
+    }
+}
+
+impl Render for WorkerConfigWritten {
+    fn prose(&self) -> String {
+        let until = self.details.expires.as_deref().unwrap_or("it is revoked");
+        format!(
+            "Wrote {}. Its token {} is valid until {until}.\n\
+             Next: copy it to the worker, and run `musterd install --config FILE` there.",
+            self.file.display(),
+            self.details.id
         )
     }
 }

@@ -70,7 +70,7 @@ impl Kubectl {
             .display()
             .to_string();
         eventually("a kubeconfig", || {
-            cluster.ctl(&[&["kubeconfig", &file], options].concat())?.success()
+            cluster.ctl(&[&["kubeconfig", &file, "--no-wait"], options].concat())?.success()
         })?;
         Ok(Self { host: cluster.operator.clone(), options: vec![format!("--kubeconfig={file}")] })
     }

@@ -120,7 +120,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::EtcdForfeitLeadership, "etcd forfeit-leadership", 1, &[0]),
     row(OperatorMethod::EtcdClientConfig, "etcd client-config --out OUT/client", 0, &[0]),
     // These clusters run no Kubernetes.
-    row(OperatorMethod::Kubeconfig, "kubeconfig OUT/kubeconfig", 1, &[1]),
+    row(OperatorMethod::Kubeconfig, "kubeconfig OUT/kubeconfig --no-wait", 1, &[1]),
     row(OperatorMethod::KubernetesStatus, "kubernetes status", 1, &[1]),
     row(OperatorMethod::CordonNode, "cordon cp-1", 1, &[1]),
     row(OperatorMethod::UncordonNode, "uncordon cp-1", 1, &[1]),

@@ -1,6 +1,7 @@
 //! `kubeconfig`: access for a stock kubectl.
 
 mod merge;
+mod wait;
 
 use std::env;
 use std::io;
@@ -40,6 +41,7 @@ const EXEC_API: &str = "client.authentication.k8s.io/v1beta1";
 #[command(after_help = "Examples:\n  \
     musterctl kubeconfig                                         then: kubectl get nodes\n  \
     musterctl kubeconfig ci.yaml --embed --role view --ttl 8h    for a machine without musterctl")]
+#[expect(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub(crate) struct Kubeconfig {
     /// File to add it to, or - for standard output [default: the first of $KUBECONFIG, or ~/.kube/config]
     #[arg(value_name = "FILE")]
@@ -62,6 +64,9 @@ pub(crate) struct Kubeconfig {
     /// Replace a context of this name that is for another cluster
     #[arg(long)]
     force: bool,
+    /// Do not wait for a cluster that is starting [default: up to 2m, or --timeout]
+    #[arg(long)]
+    no_wait: bool,
     /// Print a credential for kubectl, which calls this
     #[arg(long, hide = true)]
     credential: bool,
@@ -117,12 +122,16 @@ impl Kubeconfig {
         self,
         api: &mut ApiClient,
         endpoints: &[String],
+        timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         if self.credential {
             return Ok(out.raw(self.exec_credential(api).await?.to_string().as_bytes())?);
         }
         let path = self.file.clone().or_else(default_file).ok_or(KubeconfigError::NoFile)?;
+        if !self.no_wait {
+            wait::until_ready(api, timeout).await?;
+        }
         let (text, view) = self.merge(api, endpoints, &path).await?;
         if path == Path::new("-") {
             return Ok(out.raw(text.as_bytes())?);
@@ -141,6 +150,7 @@ impl Kubeconfig {
             server: None,
             name: None,
             force: false,
+            no_wait: false,
             credential: false,
         }
     }

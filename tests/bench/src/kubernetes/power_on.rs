@@ -56,7 +56,7 @@ pub(super) fn muster(lab: &Lab, nodes: u8, times: &mut Times) -> Result<(LabClus
     let start = start_clock()?;
     (1..=nodes).try_for_each(|number| cluster.start(&format!("cp-{number}")))?;
     eventually("a kubeconfig", || {
-        cluster.ctl(&["kubeconfig", &file.display().to_string(), "--embed"])?.success()
+        cluster.ctl(&["kubeconfig", &file.display().to_string(), "--embed", "--no-wait"])?.success()
     })?;
     let kubeconfig = Kubeconfig::read(&file)?;
     until_ready(&cluster.operator, &kubeconfig, nodes, || Ok(()))?;
