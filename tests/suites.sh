@@ -34,6 +34,7 @@ script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
 script download serial '' 'the download of Kubernetes from a local mirror' tests/download.sh
 script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
+script install serial 'binaries kubernetes' 'the packages, and the install page in containers and a VM' tests/install.sh
 script demo-docker serial 'binaries' 'the demo with Kubernetes in Docker' 'deploy/demo.sh --docker --check'
 script docker serial 'binaries' 'local clusters in Docker: bad input, interruptions, network' tests/docker.sh
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
@@ -64,4 +65,4 @@ gate=(lint structure demo demo-kubernetes smoke coverage unit)
 # Parts of other suites. `--all` leaves them out.
 selections=(smoke promises)
 # The scripts in tests/ that neither a suite nor soak.sh has to run.
-not_tests=(bench check common other-versions python-client run soak suites)
+not_tests=(bench check common other-versions python-client run soak suites vm)
