@@ -33,7 +33,7 @@ machine() {
 # Prints what an installation changes on a machine.
 fingerprint() {
   on "$1" 'find /etc/{muster,systemd,sysctl.d} /opt -mindepth 1 \( -type d -print -o -printf "%p %i %T@\n" \) 2>/dev/null | sort || true
-    ls -d /var/lib/muster /etc/muster 2>/dev/null || true; pgrep -x "musterd|etcd|kubelet" || true' 2>/dev/null
+    ls -d /var/lib/muster /etc/muster 2>/dev/null || true; pgrep -x "musterd|etcd|kubelet" || true' </dev/null 2>/dev/null
 }
 
 # Expects an exit code and a message of a command, and that it changes nothing: machine, code, message, command.
@@ -62,7 +62,7 @@ part_cluster() {
     on "cp-$node" "$page_node" </dev/null 2>&1 | tee "$work/cp-$node"
   done
   grep -q 'installed; the node waits for' "$work/cp-1"
-  grep -q 'has joined and is ready' "$work/cp-3"
+  grep -q 'the node has joined' "$work/cp-3"
   on operator "$page_connect"
   on operator 'musterctl health --wait && kubectl wait --for=condition=Ready node/cp-{1,2,3} --timeout=2m'
 
