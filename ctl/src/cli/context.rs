@@ -61,7 +61,7 @@ pub(crate) enum ContextCommand {
         #[arg(value_name = "ADDRESS[:PORT]", required = true, value_parser = parse_endpoint)]
         addresses: Vec<String>,
     },
-    /// Delete a context and its operator key
+    /// Delete a context and its private keys
     #[command(after_help = "Examples:\n  musterctl context remove lab")]
     Remove {
         #[arg(value_name = "NAME", add = candidates::contexts())]

@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 use super::context::report_context_switch;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
-use crate::context::{ContextError, ContextFile, ContextStore, new_files};
+use super::release_keys::{NewReleaseKeys, ReleaseKeyChoice, ReleaseKeysError};
+use crate::context::{ContextError, ContextFile, ContextStore, RELEASE_KEY, new_files};
 use crate::files::{self, FileError};
 use crate::output::{Printer, Render, print_notice};
 
@@ -61,6 +62,10 @@ pub(crate) struct InitOptions {
     #[arg(long, value_name = "DIR", value_parser = parse::path, num_args = 0..=1,
         default_missing_value = muster_config::BUNDLED)]
     pub(crate) kubernetes: Option<PathBuf>,
+    /// Trust only this key to sign releases: a public key, `owner` for a new one in release.key, or `publisher`; may be
+    /// repeated [default: owner, and the publisher of this musterctl]
+    #[arg(long = "release-key", value_name = "KEY")]
+    release_keys: Vec<ReleaseKeyChoice>,
     /// Do not discover nodes by multicast DNS
     #[arg(long)]
     no_mdns: bool,
@@ -76,6 +81,8 @@ pub(crate) enum InitError {
     File(#[from] FileError),
     #[error(transparent)]
     Context(#[from] ContextError),
+    #[error(transparent)]
+    ReleaseKeys(#[from] ReleaseKeysError),
     #[error("the given options do not make a valid configuration:\n{}", problems(.0))]
     Config(ConfigError),
 }
@@ -92,7 +99,7 @@ fn problems(error: &ConfigError) -> String {
 impl CommandError for InitError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Config(_) => ExitCode::Usage,
+            Self::Config(_) | Self::ReleaseKeys(_) => ExitCode::Usage,
             Self::File(_) | Self::Context(_) => ExitCode::Failed,
         }
     }
@@ -104,11 +111,21 @@ pub(crate) struct NewCluster {
     identity: OperatorIdentity,
     token: Token,
     operator: String,
+    release_keys: NewReleaseKeys,
 }
 
 impl NewCluster {
     /// Generates the secrets.
     pub(crate) fn new(cluster_name: &str, expect: u8, operator: &str) -> Self {
+        Self::trusting(cluster_name, expect, operator, NewReleaseKeys::by_default())
+    }
+
+    fn trusting(
+        cluster_name: &str,
+        expect: u8,
+        operator: &str,
+        release_keys: NewReleaseKeys,
+    ) -> Self {
         let (identity, token) = (OperatorIdentity::generate(), Token::generate());
         let first = OperatorConfig {
             name: operator.to_owned(),
@@ -126,7 +143,7 @@ impl NewCluster {
             kubernetes: None,
             etcd_binary: None,
         };
-        Self { template, identity, token, operator: operator.to_owned() }
+        Self { template, identity, token, operator: operator.to_owned(), release_keys }
     }
 
     /// Renders `node.yaml` and checks it with the parser that nodes use.
@@ -151,9 +168,14 @@ impl NewCluster {
             learned: Vec::new(),
             cluster_id: None,
             local,
+            release_keys: self.release_keys.trusted.clone(),
             unknown: std::collections::BTreeMap::new(),
         };
-        new_files(directory, &description, &self.identity, &self.token)
+        let mut files = new_files(directory, &description, &self.identity, &self.token)?;
+        files.extend(
+            self.release_keys.private.clone().map(|key| (directory.join(RELEASE_KEY), key)),
+        );
+        Ok(files)
     }
 }
 
@@ -199,7 +221,8 @@ impl InitOptions {
         );
         let endpoints = endpoints.as_slice();
         let directory = out.unwrap_or_else(|| PathBuf::from(name));
-        let mut plan = NewCluster::new(name, control_planes, &operator);
+        let release_keys = NewReleaseKeys::choose(&self.release_keys)?;
+        let mut plan = NewCluster::trusting(name, control_planes, &operator, release_keys);
         plan.template.mdns = !no_mdns;
         let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
         plan.template.kubernetes = self.kubernetes.map(|binaries| (binaries, key()));
@@ -313,7 +336,7 @@ impl Render for InitView {
             )
         });
         format!(
-            "Wrote the cluster {} to {directory}: node.yaml holds the token, keep operator.key \
+            "Wrote the cluster {} to {directory}: node.yaml holds the token, keep the .key files \
              private.\n\nNext:\n  1. copy {config}, unchanged, to every machine ({nodes}, and \
              workers,\n     whose names begin with worker-)\n  2. on each, `musterd install --config node.yaml`, in any order{limit}{reach}\n  \
              {}. musterctl health --wait{kubernetes}",
@@ -337,6 +360,7 @@ mod tests {
                 operator: "admin".to_owned(),
                 fixed: Vec::new(),
                 kubernetes: None,
+                release_keys: Vec::new(),
                 no_mdns: false,
                 no_context: false,
             },
@@ -357,7 +381,10 @@ mod tests {
         let store = ContextStore::at(&dir.path().join("config"));
         let out = dir.path().join("demo");
         init("demo", out.clone()).write(&store, &[]).unwrap();
-        assert_eq!(entries(&out), ["context.yaml", "node.yaml", "operator.key", "token"]);
+        assert_eq!(
+            entries(&out),
+            ["context.yaml", "node.yaml", "operator.key", "release.key", "token"]
+        );
         let context = store.open(None).unwrap();
         let config = ConfigDocument::parse(
             &std::fs::read_to_string(out.join("node.yaml")).unwrap(),

@@ -40,6 +40,7 @@ mod recover;
 #[cfg(test)]
 mod reference;
 mod release;
+mod release_keys;
 mod rollout;
 mod service;
 mod status;
@@ -89,7 +90,7 @@ use self::rollout::{PowerCommand, Restart, Rollback, RolloutCommand};
 use self::service::{ServiceCommand, Services};
 use self::status::Status;
 use self::token::TokenCommand;
-use self::upgrade::Upgrade;
+use self::upgrade::{Upgrade, UpgradeKubernetes};
 use self::version::Version;
 use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::context::{ClusterContext, ContextError, ContextStore};
@@ -191,6 +192,8 @@ enum Command {
     Components(ComponentsCommand),
     Debug(DebugCommand),
     Upgrade(Upgrade),
+    #[command(name = "upgrade-k8s")]
+    UpgradeKubernetes(UpgradeKubernetes),
     #[command(subcommand)]
     Cluster(ClusterCommand),
     #[command(subcommand)]
@@ -237,6 +240,7 @@ impl Command {
             | Self::Restart(_)
             | Self::Power(_)
             | Self::Rollback(_)
+            | Self::UpgradeKubernetes(_)
             | Self::Events(_) => true,
             Self::Pki(pki) => matches!(pki, PkiCommand::Show),
             Self::Config(config) => config.takes_node(),
@@ -359,6 +363,7 @@ async fn execute(
         Command::Components(components) => components.run(out),
         Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
         Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,
+        Command::UpgradeKubernetes(upgrade) => upgrade.run(&mut api()?, out).await,
         Command::Restart(restart) => restart.run(&mut api()?, out).await,
         Command::Power(power) => power.run(&mut api()?, out).await,
         Command::Rollback(rollback) => rollback.run(&mut api()?, out).await,

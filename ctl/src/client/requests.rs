@@ -18,7 +18,7 @@ impl ApiClient {
     }
 
     /// Lists the members as a part of another action. `what` completes "cannot …".
-    pub(super) async fn list_members_for(
+    pub(crate) async fn list_members_for(
         &mut self,
         what: &'static str,
     ) -> Result<MembersReply, CallError> {

@@ -15,6 +15,7 @@ fn a_context_is_read_as_it_was_written() {
         learned: vec!["192.0.2.2:50000".to_owned()],
         cluster_id: Some(ClusterId::from_bytes([7; 32])),
         local: Some(PathBuf::from("/var/lib/demo")),
+        release_keys: Vec::new(),
         unknown: BTreeMap::new(),
     };
     let directory = tempfile::tempdir().unwrap();

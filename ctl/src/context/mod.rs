@@ -2,7 +2,7 @@
 //!
 //! A context is a directory: `context.yaml`, `operator.key`, until the first contact `token`, and
 //! after it `authorities.pem` (the pinned trust anchor) and `operator.crt`, for clients in other
-//! languages. It may be at any path. Those under the user's configuration directory have names.
+//! languages. That of the owner has `release.key`. It may be at any path. Those under the user's configuration directory have names.
 
 #[cfg(test)]
 mod compat;
@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use muster_pki::bundle::{BundleError, TrustBundle};
 use muster_pki::operator::{OperatorIdentity, ReadOperatorError};
 use muster_pki::token::{Token, TokenError};
+use muster_release::MinisignKey;
 use muster_types::ClusterId;
 use muster_types::error::chain;
 use muster_types::format::{self, NewerFormat, RecordError};
@@ -29,6 +30,7 @@ use crate::files::{self, FileError};
 const FILE: &str = "context.yaml";
 const KEY: &str = "operator.key";
 const CERTIFICATE: &str = "operator.crt";
+pub(crate) const RELEASE_KEY: &str = "release.key";
 const TOKEN: &str = "token";
 const AUTHORITIES: &str = "authorities.pem";
 
@@ -74,6 +76,8 @@ pub(crate) enum ContextError {
     Local { name: String },
     #[error("{} has no operator key\ntry: --key FILE, with the file of `musterctl operator keygen`", .0.display())]
     NoKey(PathBuf),
+    #[error("{} has no release key\ntry: --sign-with FILE, with a private key that the cluster trusts", .0.display())]
+    NoReleaseKey(PathBuf),
     #[error("no home directory\ntry: set MUSTER_CONFIG to the directory of the contexts")]
     NoHome,
     #[error(transparent)]
@@ -128,6 +132,9 @@ pub(crate) struct ContextFile {
     /// Directory of a cluster that `cluster create` runs on this machine. None for any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) local: Option<PathBuf>,
+    /// Keys that `init` chose for signing releases. The first import makes the cluster trust them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) release_keys: Vec<MinisignKey>,
     /// Fields of a later version, kept as they are.
     #[serde(flatten)]
     pub(crate) unknown: BTreeMap<String, serde_json::Value>,
@@ -138,8 +145,16 @@ pub(crate) const FORMAT: u32 = 1;
 
 /// The fields of a [`ContextFile`]. A new one must differ from these by more than two letters, or an
 /// older `musterctl` takes it for a typing error.
-const FIELDS: [&str; 7] =
-    ["format", "clusterName", "operator", "endpoints", "learned", "clusterId", "local"];
+const FIELDS: [&str; 8] = [
+    "format",
+    "clusterName",
+    "operator",
+    "endpoints",
+    "learned",
+    "clusterId",
+    "local",
+    "releaseKeys",
+];
 
 impl ContextFile {
     /// Returns an unknown field whose name is nearly that of a known one, and that name: a typing
@@ -196,6 +211,17 @@ impl ClusterContext {
 
     pub(crate) fn identity(&self) -> Result<OperatorIdentity, ContextError> {
         read_identity(&self.directory.join(KEY))
+    }
+
+    /// Returns the path of the private key that signs releases.
+    pub(crate) fn release_key(&self) -> Result<PathBuf, ContextError> {
+        let path = self.directory.join(RELEASE_KEY);
+        match read_secret(&path) {
+            Err(ContextError::File(error)) if error.is_missing() => {
+                Err(ContextError::NoReleaseKey(self.directory.clone()))
+            }
+            read => read.map(|_| path),
+        }
     }
 
     /// Reads the shared token. `None` once the trust anchor is pinned.

@@ -5,7 +5,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::{AUTHORITIES, CERTIFICATE, ClusterContext, ContextError, FILE, KEY, MAX, TOKEN};
+use super::{
+    AUTHORITIES, CERTIFICATE, ClusterContext, ContextError, FILE, KEY, MAX, RELEASE_KEY, TOKEN,
+};
 use crate::clock;
 use crate::files::{self, FileError};
 
@@ -173,7 +175,7 @@ impl ContextStore {
             let certificate = identity.certificate_pem(clock::now());
             copies.push((directory.join(CERTIFICATE), certificate.into()));
         }
-        for optional in [TOKEN, AUTHORITIES] {
+        for optional in [TOKEN, AUTHORITIES, RELEASE_KEY] {
             match files::read(&from.directory.join(optional), MAX) {
                 Ok(text) => copies.push((directory.join(optional), text)),
                 Err(error) if error.is_missing() => {}
@@ -215,7 +217,7 @@ impl ContextStore {
     /// Removes a context's own files, and its directory if nothing else is in it.
     pub(crate) fn remove(&self, name: &str) -> Result<(), ContextError> {
         let directory = self.existing_directory(name)?;
-        for file in [KEY, TOKEN, CERTIFICATE, AUTHORITIES, FILE] {
+        for file in [KEY, RELEASE_KEY, TOKEN, CERTIFICATE, AUTHORITIES, FILE] {
             files::remove(&directory.join(file))?;
         }
         if self.current()?.as_deref() == Some(name) {
@@ -264,6 +266,7 @@ mod tests {
             learned: Vec::new(),
             cluster_id: None,
             local: None,
+            release_keys: Vec::new(),
             unknown: std::collections::BTreeMap::new(),
         };
         let files =

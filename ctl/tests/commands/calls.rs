@@ -125,7 +125,7 @@ fn a_rollout_without_an_answer_may_have_started() {
     let cluster = user.init();
     let node = MockNode::start(&cluster);
     cluster.script(|script| script.never_answered = Some("start_rollout".to_owned()));
-    let output = user.run_at(&[node.address], &["restart", "--timeout", "1s"]);
+    let output = user.run_at(&[node.address], &["restart", "--allow-outage", "--timeout", "1s"]);
     assert!(output.failure(4).contains("may have started"), "{output:?}");
 }
 

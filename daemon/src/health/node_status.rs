@@ -137,6 +137,7 @@ impl NodeStatusProvider {
             disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
             applied_index: group.map_or(0, |group| group.state().index().0),
             resources: None,
+            architecture: std::env::consts::ARCH.to_owned(),
             boot: None,
             machine_warnings: Vec::new(),
             name: self.name.to_string(),

@@ -4,6 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_messages::operator::disruption::{Kind, Upgrade};
+use muster_messages::operator::{Disruption, StartRolloutRequest};
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, releases, scenario};
 use serde_json::Value;
 
@@ -132,7 +136,17 @@ fn an_upgrade_names_a_dead_worker_and_then_the_release_of_each_node() {
         let next = until_condition(&cluster, &["pki rotate machine --dry-run"], dead, words)?;
         ensure!(next == "describe worker-2", "a rotation skips no member: {next}");
 
-        cluster.run(upgrade)?.success()?;
+        let refused = cluster.run(upgrade)?.failure(1)?;
+        ensure!(refused.contains("--allow-outage"), "{refused}");
+        // Another client can start it.
+        let (operator, node) =
+            (OperatorCredentials::of(&cluster)?, cluster.node("cp-1").host.address());
+        let kind = Some(Kind::Upgrade(Upgrade { version: "0.7.0".into(), ..Upgrade::default() }));
+        let request =
+            StartRolloutRequest { disruption: Some(Disruption { kind }), ..Default::default() };
+        inside(&cluster.operator, || async {
+            Ok(operator.connect(node).await?.start_rollout(request).await?)
+        })?;
         let next = until_condition(
             &cluster,
             &ALL_VIEWS,

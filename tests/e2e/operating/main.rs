@@ -11,4 +11,5 @@ mod python_client;
 mod releases;
 mod start;
 mod stderr;
+mod upgrade_image;
 mod without_ssh;

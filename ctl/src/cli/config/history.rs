@@ -5,7 +5,7 @@ use muster_messages::operator::{ConfigHistoryRequest, ConfigRevision};
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Printer, Render, or_dash, table};
 
@@ -20,18 +20,17 @@ impl History {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let what = "list the versions of the configuration";
-        let reply = api
-            .call(
-                CallIdempotency::Idempotent,
-                what,
-                ConfigHistoryRequest {},
-                async |client, request| client.config_history(request).await,
-            )
-            .await?;
-        let versions = reply.revisions.into_iter().map(ConfigRevisionView::from).collect();
+        let versions = fetch(api).await?.into_iter().map(ConfigRevisionView::from).collect();
         Ok(out.show(&HistoryView { versions })?)
     }
+}
+
+pub(super) async fn fetch(api: &mut ApiClient) -> Result<Vec<ConfigRevision>, CallError> {
+    let (what, request) = ("list the versions of the configuration", ConfigHistoryRequest {});
+    let reply = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
+        client.config_history(request).await
+    });
+    Ok(reply.await?.revisions)
 }
 
 #[derive(Debug, Serialize)]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use muster_config::{ClusterConfig, ConfigError, merge_patch};
 
-use super::apply::{ApplyOptions, apply};
+use super::apply::{Applied, ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
 use super::files::{self, ConfigInputError, STDIN, read_text};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -55,15 +55,23 @@ impl Patch {
             },
             (None, file) => read_text(&file.unwrap_or_else(|| STDIN.into()))?,
         };
-        let what = "read the configuration";
-        let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
-        let options = options.based_on(&current)?;
-        let patched = merge_patch(&files::from_messages(current.files), &patch);
-        let patched = patched.map_err(PatchError)?;
-        if let Err(mut error) = ClusterConfig::parse(&patched) {
-            error.0.iter_mut().for_each(|(name, _)| name.insert_str(0, "patched "));
-            return Err(ConfigInputError::Invalid(error).into());
-        }
-        apply(api, patched, &options).await?.show(out)
+        apply_patch(api, &patch, options).await?.show(out)
     }
+}
+
+pub(super) async fn apply_patch(
+    api: &mut ApiClient,
+    patch: &str,
+    options: ApplyOptions,
+) -> Result<Applied, CommandFailure> {
+    let what = "read the configuration";
+    let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
+    let options = options.based_on(&current)?;
+    let patched = merge_patch(&files::from_messages(current.files), patch);
+    let patched = patched.map_err(PatchError)?;
+    if let Err(mut error) = ClusterConfig::parse(&patched) {
+        error.0.iter_mut().for_each(|(name, _)| name.insert_str(0, "patched "));
+        return Err(ConfigInputError::Invalid(error).into());
+    }
+    Ok(apply(api, patched, &options).await?)
 }

@@ -13,7 +13,7 @@ use muster_types::text::counted;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::age::{Recipient, encrypt};
+use super::age::{Recipient, encrypt, recipient};
 use super::archive::Archive;
 use super::capture::{CapturedOutput, CommandRunner};
 use super::contents::{CLUSTER, Item, NODE, SUMMARY, clean, read_me};
@@ -41,7 +41,7 @@ pub(crate) struct Bundle {
     #[arg(value_name = "FILE", value_parser = parse::path)]
     file: Option<PathBuf>,
     /// Encrypt it with age for this public key; may be repeated
-    #[arg(long = "recipient", value_name = "AGE_KEY")]
+    #[arg(long = "recipient", value_name = "AGE_KEY", value_parser = recipient)]
     recipients: Vec<Recipient>,
 }
 

@@ -46,8 +46,13 @@ pub(super) enum ReleaseError {
     NoUpgradeFrom(muster_release::Version),
     #[error("cannot describe the release")]
     Manifest(#[from] ManifestError),
-    #[error("cannot create a key: {0}")]
-    CreateKey(minisign::PError),
+    #[error("two of the releases are for {0}\ntry: one file for each architecture")]
+    SameArchitecture(muster_release::Architecture),
+    #[error(
+        "a download is not signed: that would vouch for whatever the server sent\n\
+         try: let its builder sign it, or download it, check it, and give the file"
+    )]
+    SignsDownload,
     #[error(
         "{} is no private key of minisign without a password\n\
          try: `musterctl release keygen` for a new one. With a password, let minisign sign manifest.json of \
@@ -78,7 +83,7 @@ impl ReleaseError {
 impl CommandError for ReleaseError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Keys(_) | Self::NoUpgradeFrom(_) => ExitCode::Usage,
+            Self::Keys(_) | Self::NoUpgradeFrom(_) | Self::SignsDownload => ExitCode::Usage,
             _ => ExitCode::Failed,
         }
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::Path;
 
-use muster_release::{ArchiveReader, ReleaseChunk, SignedManifest, write_archive};
+use muster_release::{ArchiveError, ArchiveReader, ReleaseChunk, SignedManifest, write_archive};
 
 use super::error::ReleaseError;
 use crate::cli::failure::CommandFailure;
@@ -16,6 +16,13 @@ pub(super) type ReleaseFile = ArchiveReader<BufReader<File>>;
 pub(super) fn open(path: &Path) -> Result<ReleaseFile, ReleaseError> {
     let file = File::open(path).map_err(ReleaseError::read(path))?;
     ArchiveReader::new(BufReader::new(file)).map_err(ReleaseError::archive(path))
+}
+
+/// Reads the rest of a release, which compares every byte with the manifest.
+pub(super) fn check_contents(release: &mut ReleaseFile) -> Result<(), ArchiveError> {
+    let mut chunk = Vec::new();
+    while release.next_chunk(&mut chunk)?.is_some() {}
+    Ok(())
 }
 
 /// Replaces a release by one with these signatures.

@@ -7,11 +7,12 @@ use clap::Args;
 use muster_messages::operator::{
     ImportReleaseReply, ImportReleaseRequest, UploadReleaseChunkRequest,
 };
-use muster_release::SignedManifest;
+use muster_release::{Architecture, SignedManifest};
 use serde::Serialize;
 
 use super::error::ReleaseError;
-use super::{file, source};
+use super::source::{LocalRelease, ReleaseSource};
+use super::trust::ClusterKeys;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::client::{ApiClient, CallError, CallIdempotency};
@@ -24,75 +25,99 @@ const MAX_ATTEMPTS: usize = 5;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl release import 0.2.0.release")]
 pub(crate) struct Import {
-    /// Path of the release, a URL (downloaded with curl), or the directory of an OCI layout that has it as its layer
+    /// Path of the release, a URL (downloaded with curl), a reference in an OCI registry, or the directory of an OCI
+    /// layout that has it as its layer
     #[arg(value_name = "FILE", value_parser = parse::path)]
     file: PathBuf,
+    /// Architecture to take from a reference that has several
+    #[arg(long, value_name = "NAME")]
+    architecture: Option<Architecture>,
+    /// Use HTTP without TLS for the registry
+    #[arg(long)]
+    plain_http: bool,
 }
 
 impl Import {
     pub(super) async fn run(
-        mut self,
+        self,
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let _download = source::resolve(&mut self.file)?;
-        let signed = file::open(&self.file)?.signed().clone();
-        let mut progress = ProgressDisplay::new();
-        for _ in 0..MAX_ATTEMPTS {
-            let ImportReleaseReply { missing, node } = begin(api, &signed).await?;
-            if missing.is_empty() {
-                progress.finish();
-                let version = signed.manifest().version.to_string();
-                return Ok(out.show(&Imported {
-                    version,
-                    digest: signed.digest().to_string(),
-                    node,
-                })?);
-            }
-            let missing = missing.into_iter().collect();
-            self.upload(api, &signed, &missing, &mut progress).await?;
+        let Self { file, architecture, plain_http } = self;
+        let local = ReleaseSource { location: &file, architecture, plain_http }.fetch().await?;
+        let mut release = local.open()?;
+        let signed = release.signed().clone();
+        // Any refusal is left to the node.
+        if !api.context().description.release_keys.is_empty()
+            && let keys = ClusterKeys::fetch(api).await?
+            && keys.is_pending
+            && keys.verify(&signed).is_ok()
+        {
+            super::file::check_contents(&mut release)
+                .map_err(ReleaseError::archive(&local.name))?;
+            keys.establish(api).await?;
         }
-        Err(ReleaseError::NotImported.into())
+        let node = send(&local, &signed, api).await?;
+        let version = signed.manifest().version.to_string();
+        Ok(out.show(&Imported { version, digest: signed.digest().to_string(), node })?)
     }
+}
 
-    /// Sends the chunks that the node lacks. Ends early if another node has to take the calls: it lacks
-    /// others.
-    async fn upload(
-        &self,
-        api: &mut ApiClient,
-        signed: &SignedManifest,
-        missing: &BTreeSet<u32>,
-        progress: &mut ProgressDisplay,
-    ) -> Result<(), CommandFailure> {
-        let endpoint = api.endpoint().to_owned();
-        let release = signed.digest().as_bytes().to_vec();
-        let mut file = file::open(&self.file)?;
-        let (mut chunk, mut sent) = (Vec::new(), 0);
-        let failed = ReleaseError::archive(&self.file);
-        while let Some(number) = file.next_chunk(&mut chunk).map_err(&failed)? {
-            sent += chunk.len() as u64;
-            let number = u32::try_from(number).unwrap_or(u32::MAX);
-            if !missing.contains(&number) {
-                continue;
-            }
-            let request =
-                UploadReleaseChunkRequest { release: release.clone(), number, body: chunk.clone() };
-            let what = "send the release";
-            let uploaded = api
-                .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                    client.upload_release_chunk(request).await
-                })
-                .await;
-            match uploaded {
-                Err(CallError::Failed { .. }) if api.endpoint() != endpoint => return Ok(()),
-                uploaded => drop(uploaded?),
-            }
-            // One plain line each time the size has doubled.
-            let magnitude = sent.checked_ilog2().unwrap_or_default().to_string();
-            progress.update_keyed("release", &magnitude, &format_size(sent));
+/// Sends a release with these signatures. Returns the node that has taken it.
+pub(super) async fn send(
+    local: &LocalRelease,
+    signed: &SignedManifest,
+    api: &mut ApiClient,
+) -> Result<String, CommandFailure> {
+    let mut progress = ProgressDisplay::new();
+    for _ in 0..MAX_ATTEMPTS {
+        let ImportReleaseReply { missing, node } = begin(api, signed).await?;
+        if missing.is_empty() {
+            progress.finish();
+            return Ok(node);
         }
-        Ok(())
+        upload(local, api, signed, &missing.into_iter().collect(), &mut progress).await?;
     }
+    Err(ReleaseError::NotImported.into())
+}
+
+/// Sends the chunks that the node lacks. Ends early if another node has to take the calls: it lacks
+/// others.
+async fn upload(
+    local: &LocalRelease,
+    api: &mut ApiClient,
+    signed: &SignedManifest,
+    missing: &BTreeSet<u32>,
+    progress: &mut ProgressDisplay,
+) -> Result<(), CommandFailure> {
+    let endpoint = api.endpoint().to_owned();
+    let release = signed.digest().as_bytes().to_vec();
+    let mut file = local.open()?;
+    let (mut chunk, mut sent) = (Vec::new(), 0);
+    let failed = ReleaseError::archive(&local.name);
+    while let Some(number) = file.next_chunk(&mut chunk).map_err(&failed)? {
+        sent += chunk.len() as u64;
+        let number = u32::try_from(number).unwrap_or(u32::MAX);
+        if !missing.contains(&number) {
+            continue;
+        }
+        let request =
+            UploadReleaseChunkRequest { release: release.clone(), number, body: chunk.clone() };
+        let what = "send the release";
+        let uploaded = api
+            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
+                client.upload_release_chunk(request).await
+            })
+            .await;
+        match uploaded {
+            Err(CallError::Failed { .. }) if api.endpoint() != endpoint => return Ok(()),
+            uploaded => drop(uploaded?),
+        }
+        // One plain line each time the size has doubled.
+        let magnitude = sent.checked_ilog2().unwrap_or_default().to_string();
+        progress.update_keyed("release", &magnitude, &format_size(sent));
+    }
+    Ok(())
 }
 
 async fn begin(

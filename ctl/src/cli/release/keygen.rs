@@ -3,12 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use minisign::KeyPair;
 use serde::Serialize;
 
-use super::error::ReleaseError;
 use crate::cli::failure::CommandFailure;
-use crate::cli::parse;
+use crate::cli::{parse, release_keys};
 use crate::files;
 use crate::output::{Printer, Render};
 
@@ -27,11 +25,9 @@ pub(crate) struct Keygen {
 impl Keygen {
     pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { file } = self;
-        let pair = KeyPair::generate_unencrypted_keypair().map_err(ReleaseError::CreateKey)?;
-        let text = pair.sk.to_box(Some("Muster release key")).map_err(ReleaseError::CreateKey)?;
-        let text = zeroize::Zeroizing::new(text.into_string());
+        let (public, text) = release_keys::generate();
         files::create_all(&[(file.clone(), text.as_bytes())])?;
-        Ok(out.show(&Key { public_key: pair.pk.to_base64(), file })?)
+        Ok(out.show(&Key { public_key: public.to_string(), file })?)
     }
 }
 

@@ -7,16 +7,19 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::output::{Printer, Render, format_size, non_empty, or_dash, table};
 
-pub(super) async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+pub(crate) async fn list_releases(api: &mut ApiClient) -> Result<ListReleasesReply, CallError> {
     let (what, request) = ("list the releases", ListReleasesRequest {});
-    let ListReleasesReply { releases, members } = api
-        .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-            client.list_releases(request).await
-        })
-        .await?;
+    api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
+        client.list_releases(request).await
+    })
+    .await
+}
+
+pub(super) async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+    let ListReleasesReply { releases, members } = list_releases(api).await?;
     let releases = releases.into_iter().map(|release| ReleaseView::new(release, members)).collect();
     Ok(out.show(&Releases { releases })?)
 }

@@ -7,9 +7,13 @@ mod file;
 mod import;
 mod keygen;
 mod list;
+mod push;
+mod registry;
 mod runtime;
 mod sign;
 mod source;
+mod trust;
+mod verified;
 mod verify;
 mod view;
 
@@ -18,7 +22,11 @@ use clap::Subcommand;
 use self::build::Build;
 use self::import::Import;
 use self::keygen::Keygen;
+pub(crate) use self::list::list_releases;
+use self::push::Push;
 use self::sign::Sign;
+pub(crate) use self::source::ReleaseSource;
+pub(crate) use self::verified::VerifiedRelease;
 use self::verify::Verify;
 use super::failure::CommandFailure;
 use crate::client::ApiClient;
@@ -32,6 +40,7 @@ pub(crate) enum ReleaseCommand {
     Build(Build),
     Sign(Sign),
     Verify(Verify),
+    Push(Push),
     Import(Import),
     /// List the releases that every node keeps, and the nodes that do not have all of them yet
     #[command(after_help = "Examples:\n  musterctl release list")]
@@ -39,7 +48,7 @@ pub(crate) enum ReleaseCommand {
     /// Remove a release from every node
     #[command(after_help = "Examples:\n  musterctl release remove 0.2.0")]
     Remove {
-        #[arg(value_name = "VERSION")]
+        #[arg(value_name = "VERSION", value_parser = |text: &str| text.strip_prefix('v').unwrap_or(text).parse::<muster_release::Version>())]
         version: muster_release::Version,
     },
 }
@@ -56,6 +65,7 @@ impl ReleaseCommand {
             Self::Build(build) => build.run(out).await,
             Self::Sign(sign) => sign.run(out),
             Self::Verify(verify) => verify.run(out),
+            Self::Push(push) => push.run(out).await,
             Self::Import(import) => import.run(&mut api()?, out).await,
             Self::List => list::list(&mut api()?, out).await,
             Self::Remove { version } => list::remove(version.to_string(), &mut api()?, out).await,

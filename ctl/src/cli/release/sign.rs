@@ -42,22 +42,25 @@ impl Sign {
     pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let Self { file, key, signature } = self;
         let mut signed = file::open(&file)?.signed().clone();
-        let (path, text) = match (key, signature) {
-            (Some(key), _) => {
-                let text = sign(&key, &signed)?;
-                (key, text)
-            }
-            (None, signature) => {
-                let path = signature.unwrap_or_default();
-                let text = files::read(&path, MAX_FILE)?.to_string();
-                (path, text)
-            }
-        };
-        let failed = |source| ReleaseError::Signature { path: path.clone(), source };
-        signed.add(MinisignSignature::parse(text.as_bytes()).map_err(failed)?).map_err(failed)?;
+        if let Some(key) = key {
+            add_signature(&key, &mut signed)?;
+        } else {
+            let path = signature.unwrap_or_default();
+            add(&files::read(&path, MAX_FILE)?, &path, &mut signed)?;
+        }
         file::replace(&file, &signed)?;
         Ok(out.show(&ReleaseView::new(&file, &signed))?)
     }
+}
+
+/// Adds the signature of the private key in a file.
+pub(super) fn add_signature(key: &Path, signed: &mut SignedManifest) -> Result<(), CommandFailure> {
+    Ok(add(&sign(key, signed)?, key, signed)?)
+}
+
+fn add(text: &str, origin: &Path, signed: &mut SignedManifest) -> Result<(), ReleaseError> {
+    let added = MinisignSignature::parse(text.as_bytes()).and_then(|one| signed.add(one));
+    added.map_err(|source| ReleaseError::Signature { path: origin.to_owned(), source })
 }
 
 /// Signs the manifest. The comment, which is signed too, names the release.

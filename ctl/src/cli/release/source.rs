@@ -1,24 +1,39 @@
-//! Sources of a release other than a file. None is trusted: the nodes verify the signatures.
+//! Sources of a release. None is trusted: the signatures decide.
 
 use std::fs::File;
+use std::io::BufReader;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use muster_release::{Architecture, ArchiveReader};
 use muster_types::error::chain;
 use muster_types::text::sanitize;
+use oci_client::RegistryOperation;
 use serde_json::Value;
 
-use crate::cli::failure::{CommandError, ExitCode};
+use super::error::ReleaseError;
+use super::file::ReleaseFile;
+use super::registry::{Registry, RegistryError, parse_reference};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::files;
+
+/// Exit code of curl if it cannot write what it has received.
+const CURL_WRITE_ERROR: i32 = 23;
 
 /// Bytes of an index or a manifest (OCI Distribution Specification).
 const MAX_MANIFEST: usize = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SourceError {
-    #[error("cannot download the release with curl: {0}")]
-    Download(String),
+    #[error("cannot download the release with curl: {why}\ntry: {next}")]
+    Download { why: String, next: &'static str },
+    #[error(
+        "cannot read {}: there is no such file\n\
+         try: a file, a URL, or a reference with its registry and tag, such as registry.example.com/muster:0.2.0",
+        .0.display()
+    )]
+    Missing(PathBuf),
     #[error(
         "the directory is no OCI layout of one release: {0}\ntry: oras push --oci-layout DIR:TAG FILE"
     )]
@@ -31,37 +46,93 @@ impl CommandError for SourceError {
     }
 }
 
-/// Replaces a URL or a directory by the path of a file. A download exists until the returned value is dropped.
-pub(super) fn resolve(source: &mut PathBuf) -> Result<Option<File>, SourceError> {
-    if source.starts_with("https:") || source.starts_with("http:") {
-        let file = download(source).map_err(|error| SourceError::Download(error.to_string()))?;
-        *source = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-        return Ok(Some(file));
+/// The place of a release: a file, the directory of an OCI layout, a URL, or a reference in a registry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReleaseSource<'a> {
+    pub(crate) location: &'a Path,
+    /// Selects the entry of a registry's index.
+    pub(crate) architecture: Option<Architecture>,
+    pub(crate) plain_http: bool,
+}
+
+/// A release on this machine. A download exists until this value is dropped.
+pub(super) struct LocalRelease {
+    path: PathBuf,
+    /// For messages.
+    pub(super) name: PathBuf,
+    _download: Option<File>,
+}
+
+impl LocalRelease {
+    pub(super) fn open(&self) -> Result<ReleaseFile, ReleaseError> {
+        let file = File::open(&self.path).map_err(ReleaseError::read(&self.name))?;
+        ArchiveReader::new(BufReader::new(file)).map_err(ReleaseError::archive(&self.name))
     }
-    if source.is_dir() {
-        let manifest = only_blob(source, &source.join("index.json"), "manifests");
-        *source = manifest
-            .and_then(|manifest| only_blob(source, &manifest, "layers"))
-            .map_err(SourceError::Layout)?;
+}
+
+impl ReleaseSource<'_> {
+    pub(super) fn is_local(self) -> bool {
+        !self.is_url() && self.reference().is_none()
     }
-    Ok(None)
+
+    fn is_url(self) -> bool {
+        self.location.starts_with("https:") || self.location.starts_with("http:")
+    }
+
+    /// A file of that name comes first.
+    fn reference(self) -> Option<oci_client::Reference> {
+        parse_reference(self.location.to_str()?).ok().filter(|_| !self.location.exists())
+    }
+
+    pub(super) async fn fetch(self) -> Result<LocalRelease, CommandFailure> {
+        let location = self.location;
+        if self.is_local() {
+            let name = location.to_owned();
+            let path = match location.try_exists() {
+                Ok(false) => return Err(SourceError::Missing(name).into()),
+                _ if location.is_dir() => {
+                    only_blob(location, &location.join("index.json"), "manifests")
+                        .and_then(|manifest| only_blob(location, &manifest, "layers"))
+                        .map_err(SourceError::Layout)?
+                }
+                _ => name.clone(),
+            };
+            return Ok(LocalRelease { path, name, _download: None });
+        }
+        // A file without a name is gone after a signal too.
+        let file = tempfile::tempfile().map_err(RegistryError::Store)?;
+        let name = if let Some(reference) = self.reference() {
+            let registry =
+                Registry::connect(reference, RegistryOperation::Pull, self.plain_http).await?;
+            registry.pull(self.architecture, &file).await?;
+            location.to_owned()
+        } else {
+            download(location, &file)?;
+            // A URL may hold a secret.
+            "from that URL".into()
+        };
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
+        Ok(LocalRelease { path, name, _download: Some(file) })
+    }
 }
 
 /// curl has the user's proxies, authorities and credentials.
-fn download(url: &Path) -> std::io::Result<File> {
-    // A file without a name is gone after a signal too.
-    let file = tempfile::tempfile()?;
+fn download(url: &Path, file: &File) -> Result<(), SourceError> {
     let options = "--fail --silent --show-error --location --netrc-optional --speed-time 60 --max-filesize 8G";
-    let output = Command::new("curl")
-        .args(options.split(' '))
-        .arg(url)
-        .stdout(file.try_clone()?)
-        .output()?;
-    if output.status.success() {
-        Ok(file)
-    } else {
-        Err(std::io::Error::other(sanitize(String::from_utf8_lossy(&output.stderr).trim())))
-    }
+    let output = file.try_clone().and_then(|file| {
+        Command::new("curl").args(options.split(' ')).arg(url).stdout(file).output()
+    });
+    let next = "install curl, or download the file and give its path";
+    let output = output.map_err(|error| SourceError::Download { why: error.to_string(), next })?;
+    let next = match output.status.code() {
+        Some(0) => return Ok(()),
+        Some(CURL_WRITE_ERROR) => "free some space, or set TMPDIR to another directory",
+        _ => "check the URL and the network, and repeat the command",
+    };
+    Err(SourceError::Download {
+        why: sanitize(String::from_utf8_lossy(&output.stderr).trim()),
+        next,
+    })
 }
 
 /// Returns the path of the one blob in a list of descriptors.
@@ -86,8 +157,12 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_layer_of_a_layout_is_found_and_no_other_file() {
+    async fn fetch(location: &Path) -> Result<LocalRelease, CommandFailure> {
+        ReleaseSource { location, architecture: None, plain_http: false }.fetch().await
+    }
+
+    #[tokio::test]
+    async fn the_layer_of_a_layout_is_found_and_no_other_file() {
         let layout = tempfile::tempdir().unwrap();
         let blobs = layout.path().join("blobs/sha256");
         fs::create_dir_all(&blobs).unwrap();
@@ -99,23 +174,23 @@ mod tests {
                 format!(r#"{{"layers":[{{"digest":"sha256:{digest}"}}]}}"#),
             )
             .unwrap();
-            let mut source = layout.path().to_owned();
-            assert_eq!(resolve(&mut source).ok().map(|_| source), expected);
+            assert_eq!(fetch(layout.path()).await.ok().map(|local| local.path), expected);
         }
     }
 
-    #[test]
-    fn a_url_is_downloaded() {
+    #[tokio::test]
+    async fn a_url_is_downloaded() {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut source = PathBuf::from(format!("http://{}/a", server.local_addr().unwrap()));
+        let url = PathBuf::from(format!("http://{}/a", server.local_addr().unwrap()));
         std::thread::spawn(move || {
             let (mut client, _) = server.accept()?;
             client
                 .read(&mut [0; 1024])
                 .and_then(|_| client.write_all(b"HTTP/1.0 200 OK\r\n\r\nrelease"))
         });
-        let _download = resolve(&mut source).unwrap();
-        assert_eq!(fs::metadata(&source).unwrap().nlink(), 0, "a signal would leave it behind");
+        let local = fetch(&url).await.unwrap();
+        let source = &local.path;
+        assert_eq!(fs::metadata(source).unwrap().nlink(), 0, "a signal would leave it behind");
         assert_eq!(fs::read(source).unwrap(), b"release");
     }
 }

@@ -39,8 +39,7 @@ impl Verify {
         let mut release = file::open(&path)?;
         let verified = release.signed().verify(&trusted);
         verified.map_err(|reason| ReleaseError::NotTrusted { path: path.clone(), reason })?;
-        let mut chunk = Vec::new();
-        while release.next_chunk(&mut chunk).map_err(ReleaseError::archive(&path))?.is_some() {}
+        file::check_contents(&mut release).map_err(ReleaseError::archive(&path))?;
         Ok(out.show(&ReleaseView::new(&path, release.signed()))?)
     }
 }

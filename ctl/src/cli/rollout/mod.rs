@@ -15,7 +15,7 @@ use muster_messages::operator::rollout::{Phase, Stage};
 use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest, Rollout};
 
 use self::view::{RolloutListView, RolloutView};
-use self::watch::{Goal, follow, list_rollouts};
+use self::watch::{Goal, follow};
 use super::failure::CommandFailure;
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallIdempotency};
@@ -26,6 +26,7 @@ pub(crate) use self::power::PowerCommand;
 pub(crate) use self::restart::Restart;
 pub(crate) use self::rollback::Rollback;
 pub(crate) use self::start::{DrainPolicy, Start};
+pub(crate) use self::watch::list_rollouts;
 
 /// Show and control rollouts: the cluster restarts one node after the other
 #[derive(Debug, Subcommand)]

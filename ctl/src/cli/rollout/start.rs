@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use muster_messages::hello::NodeRole;
-use muster_messages::operator::disruption::Kind;
+use muster_messages::operator::disruption::{Kind, RestartNode};
 use muster_messages::operator::rollout::{Node, Stage};
 use muster_messages::operator::rollout_options::DrainPolicy as WirePolicy;
 use muster_messages::operator::{
     Disruption, Member, Rollout, RolloutOptions, StartRolloutReply, StartRolloutRequest,
 };
+use muster_types::text::counted;
 
 use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::{Goal, follow};
@@ -19,9 +20,10 @@ use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::format_span;
 use crate::output::{Printer, print_notice};
 
-/// Advice for a rollout that cannot pass a small control plane.
-const NEEDS_OUTAGE: &str = "It will wait indefinitely: with one or two control-plane nodes, no majority remains \
-    while one is away.\ntry: musterctl rollout abort; then the same with --allow-outage";
+const WHAT: &str = "start the rollout";
+
+/// Control-plane nodes that keep a quorum while one of them is away.
+const MIN_REDUNDANT: usize = 3;
 
 /// Options of a rollout.
 #[derive(Debug, Clone, Args)]
@@ -88,11 +90,20 @@ impl DrainPolicy {
     }
 }
 
+/// Reason why a rollout is not started.
 #[derive(Debug, thiserror::Error)]
-#[error("--order and --group-by need feature level 3\ntry: musterctl version")]
-struct OlderCluster;
+enum StartRefusal {
+    #[error("--order and --group-by need feature level 3\ntry: musterctl version")]
+    OlderCluster,
+    #[error(
+        "the rollout could never proceed, and was not started: with {}, no quorum remains while one is away\n\
+         try: the same with --allow-outage; meanwhile the APIs do not answer, and pods on other nodes keep running",
+        counted(*.0, "control-plane node")
+    )]
+    NeedsOutage(usize),
+}
 
-impl CommandError for OlderCluster {
+impl CommandError for StartRefusal {
     fn exit_code(&self) -> ExitCode {
         ExitCode::Failed
     }
@@ -110,7 +121,7 @@ impl Start {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let nodes = api.selected_nodes("start the rollout").await?.unwrap_or_default();
+        let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
         self.run_on(nodes, kind, api, out).await
     }
 
@@ -122,17 +133,92 @@ impl Start {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let what = "start the rollout";
+        let request = self.request(nodes, kind, api).await?;
+        if !self.dry_run {
+            self.check_quorum(&request, api).await?;
+        }
+        let reply = send(request, api).await?;
+        if self.watch && !self.dry_run {
+            return follow(reply.rollout, self.goal(), api, out).await;
+        }
+        self.show(reply, api, out).await
+    }
+
+    /// Returns these options with `--watch`.
+    pub(crate) fn watching(self) -> Self {
+        Self { watch: true, ..self }
+    }
+
+    /// Follows a rollout that an earlier command has started. A dry run only shows it.
+    pub(crate) async fn attach(
+        self,
+        rollout: Rollout,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        if self.dry_run {
+            return Self::show_only(Some(rollout), out);
+        }
+        follow(Some(rollout), self.goal(), api, out).await
+    }
+
+    /// Shows a rollout instead of starting one.
+    pub(crate) fn show_only(
+        rollout: Option<Rollout>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let now = rollout.as_ref().map_or(0, last_change);
+        Ok(out.show(&RolloutView::new(rollout, Vec::new(), now))?)
+    }
+
+    /// Fails if no rollout with these options could start now.
+    pub(crate) async fn check_options(&self, api: &mut ApiClient) -> Result<(), CommandFailure> {
+        let request = self.plan_of_restart(api).await?;
+        self.check_quorum(&request, api).await?;
+        send(request, api).await.map(drop)
+    }
+
+    /// Shows the plan of an upgrade whose release the cluster does not have yet.
+    pub(crate) async fn preview(
+        &self,
+        kind: Kind,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let request = self.plan_of_restart(api).await?;
+        let mut reply = send(request, api).await?;
+        if let Some(plan) = &mut reply.rollout {
+            plan.disruption = Some(Disruption { kind: Some(kind) });
+        }
+        self.show(reply, api, out).await
+    }
+
+    /// A restart has the order and the gates of an upgrade, and needs no release.
+    async fn plan_of_restart(
+        &self,
+        api: &mut ApiClient,
+    ) -> Result<StartRolloutRequest, CommandFailure> {
+        let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
+        let request = self.request(nodes, Kind::RestartNode(RestartNode {}), api).await?;
+        Ok(StartRolloutRequest { dry_run: true, ..request })
+    }
+
+    fn goal(&self) -> Goal {
+        self.canary.map_or(Goal::AllNodes, |_| Goal::Canaries)
+    }
+
+    async fn request(
+        &self,
+        nodes: Vec<String>,
+        kind: Kind,
+        api: &mut ApiClient,
+    ) -> Result<StartRolloutRequest, CommandFailure> {
         // An older node would ignore these options.
         if (self.group_by.is_some() || !self.order.is_empty())
-            && api.fetch_version(what).await?.feature_levels.unwrap_or_default().current < 3
+            && api.fetch_version(WHAT).await?.feature_levels.unwrap_or_default().current < 3
         {
-            return Err(OlderCluster.into());
+            return Err(StartRefusal::OlderCluster.into());
         }
-        let is_privileged = matches!(&kind, Kind::Rotate(_) | Kind::Shutdown(_) | Kind::Reset(_))
-            || matches!(&kind, Kind::Reboot(reboot) if !reboot.os.is_empty());
-        // Trust, reissue, drop.
-        let phases = if matches!(kind, Kind::Rotate(_)) { 3 } else { 1 };
         let options = RolloutOptions {
             drain_policy: self.drain_policy.to_wire().into(),
             settle_ms: parse::milliseconds(self.settle),
@@ -140,57 +226,105 @@ impl Start {
             max_unavailable: self.max_unavailable,
             canaries: self.canary.unwrap_or(0),
             allow_outage: self.allow_outage,
-            windows: self.windows,
-            checks: self.checks,
+            windows: self.windows.clone(),
+            checks: self.checks.clone(),
         };
-        let request = StartRolloutRequest {
+        Ok(StartRolloutRequest {
             nonce: rand::random(),
             disruption: Some(Disruption { kind: Some(kind) }),
             options: Some(options),
             nodes,
             dry_run: self.dry_run,
-            order: self.order,
-            group_by: self.group_by.unwrap_or_default(),
+            order: self.order.clone(),
+            group_by: self.group_by.clone().unwrap_or_default(),
+        })
+    }
+
+    /// Refuses a rollout that would wait for a quorum for ever. A node would start it, also one of an older version.
+    async fn check_quorum(
+        &self,
+        request: &StartRolloutRequest,
+        api: &mut ApiClient,
+    ) -> Result<(), CommandFailure> {
+        if self.allow_outage {
+            return Ok(());
+        }
+        let members = api.list_members_for(WHAT).await?.members;
+        let count = control_plane_names(&members).len();
+        let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
+        let is_worker = |name: &String| {
+            members.iter().any(|one| one.name == *name && one.role() == NodeRole::Worker)
         };
-        let StartRolloutReply { rollout, waiting_for, warnings, conditions } = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                if is_privileged {
-                    client.start_privileged_rollout(request).await
-                } else {
-                    client.start_rollout(request).await
-                }
-            })
-            .await
-            .inspect_err(|error| {
-                // A new command would start a second one.
-                let may_run = error.is_transient() && !matches!(error, CallError::NoCluster { .. });
-                if may_run && !self.dry_run {
-                    print_notice("The rollout may have started: see `musterctl rollout list`.");
-                }
-            })?;
-        for warning in warnings {
-            print_notice(&format!("warning: {warning}"));
+        let is_of_workers = !matches!(kind, Some(Kind::Rotate(_)))
+            && !request.nodes.is_empty()
+            && request.nodes.iter().all(is_worker);
+        if count >= MIN_REDUNDANT || is_of_workers {
+            return Ok(());
         }
-        if self.watch && !self.dry_run {
-            let goal = self.canary.map_or(Goal::AllNodes, |_| Goal::Canaries);
-            return follow(rollout, goal, api, out).await;
+        // Only the plan has the nodes of a rotation or a rollback. Its own refusals come first.
+        let plan = call(StartRolloutRequest { dry_run: true, ..request.clone() }, api).await?;
+        if needs_outage(&plan.rollout.unwrap_or_default().nodes, &members) {
+            return Err(StartRefusal::NeedsOutage(count).into());
         }
+        Ok(())
+    }
+
+    async fn show(
+        &self,
+        reply: StartRolloutReply,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let StartRolloutReply { rollout, waiting_for, conditions, .. } = reply;
         let now = rollout.as_ref().map_or(0, last_change);
         let nodes = rollout.as_ref().map(|rollout| rollout.nodes.clone()).unwrap_or_default();
+        let kind = rollout.as_ref().and_then(|rollout| rollout.disruption.as_ref()?.kind.as_ref());
+        // Trust, reissue, drop.
+        let phases = if matches!(kind, Some(Kind::Rotate(_))) { 3 } else { 1 };
         let rounds = (phases, stages_left(rollout.as_ref()));
-        let is_older_node = conditions.is_empty();
         out.show(&RolloutView::new(rollout, waiting_for, now).with_conditions(conditions))?;
         if self.dry_run {
             let members = api.list_members().await?.members;
             out.note(&estimate(&nodes, &members, self.settle, self.max_unavailable, rounds));
-        } else if is_older_node && !self.allow_outage && out.is_table() {
-            // The rollout has started, so a failure only omits the advice.
-            if api.list_members().await.is_ok_and(|reply| needs_outage(&nodes, &reply.members)) {
-                out.note(NEEDS_OUTAGE);
-            }
         }
         Ok(())
     }
+}
+
+async fn call(
+    request: StartRolloutRequest,
+    api: &mut ApiClient,
+) -> Result<StartRolloutReply, CallError> {
+    let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
+    let is_privileged = matches!(kind, Some(Kind::Rotate(_) | Kind::Shutdown(_) | Kind::Reset(_)))
+        || matches!(kind, Some(Kind::Reboot(reboot)) if !reboot.os.is_empty());
+    api.call(CallIdempotency::Idempotent, WHAT, request, async |client, request| {
+        if is_privileged {
+            client.start_privileged_rollout(request).await
+        } else {
+            client.start_rollout(request).await
+        }
+    })
+    .await
+}
+
+/// Like [`call`], and prints the warnings.
+async fn send(
+    request: StartRolloutRequest,
+    api: &mut ApiClient,
+) -> Result<StartRolloutReply, CommandFailure> {
+    let dry_run = request.dry_run;
+    let reply = call(request, api).await.inspect_err(|error| {
+        // A new command would start a second one.
+        let may_run = error.is_transient() && !matches!(error, CallError::NoCluster { .. });
+        if may_run && !dry_run {
+            print_notice("The rollout may have started: see `musterctl rollout list`.");
+        }
+    })?;
+    for warning in &reply.warnings {
+        print_notice(&format!("warning: {warning}"));
+    }
+    Ok(reply)
 }
 
 /// Returns the number of times that each control-plane node settles in an upgrade or a rollback.
@@ -213,7 +347,8 @@ fn control_plane_names(members: &[Member]) -> Vec<&String> {
 /// Returns true if one of the nodes is in a control plane that has no majority without it.
 fn needs_outage(nodes: &[Node], members: &[Member]) -> bool {
     let control_plane = control_plane_names(members);
-    control_plane.len() < 3 && nodes.iter().any(|node| control_plane.contains(&&node.name))
+    control_plane.len() < MIN_REDUNDANT
+        && nodes.iter().any(|node| control_plane.contains(&&node.name))
 }
 
 /// Describes the duration of a plan, and the outage of a small control plane.

@@ -50,7 +50,7 @@ impl CommandError for RolloutError {
     }
 }
 
-pub(super) async fn list_rollouts(api: &mut ApiClient) -> Result<ListRolloutsReply, CallError> {
+pub(crate) async fn list_rollouts(api: &mut ApiClient) -> Result<ListRolloutsReply, CallError> {
     let what = "list the rollouts";
     api.call(CallIdempotency::Idempotent, what, ListRolloutsRequest {}, async |client, request| {
         client.list_rollouts(request).await

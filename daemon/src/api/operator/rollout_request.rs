@@ -236,13 +236,18 @@ fn find_release(state: &ClusterState, upgrade: &Upgrade) -> Result<Digest, Comma
         let found = found.max_by_key(|release| (&release.kubernetes, &release.version));
         return found.map(|release| release.digest).ok_or_else(|| {
             invalid(format!(
-                "the cluster keeps no release with Kubernetes {:?} for {architecture}; build one with its \
-                 programs (`musterctl release build`), and import it",
+                "the cluster keeps no release with Kubernetes {:?} for {architecture}; get one from its \
+                 publisher, or build one with its programs (`musterctl release build`), and run `musterctl \
+                 upgrade --image FILE`",
                 sanitize(kubernetes)
             ))
         });
     }
-    let found = releases.clone().find(|release| release.has_version(version));
+    // 0.2.0 also names 0.2.0+k8s.1.34.3, if there is no doubt.
+    let prefix = format!("{}+", version.trim_start_matches(['v', 'V']));
+    let mut builds = releases.clone().filter(|one| one.version.to_string().starts_with(&prefix));
+    let only_build = builds.next().filter(|_| builds.next().is_none());
+    let found = releases.clone().find(|release| release.has_version(version)).or(only_build);
     found.map(|release| release.digest).ok_or_else(|| {
         let known: Vec<_> = releases.by_ref().map(|release| release.version.to_string()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };

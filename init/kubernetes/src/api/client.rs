@@ -228,7 +228,7 @@ fn connector(
     }
     let own = keys.get(user).as_bytes();
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()?
+        .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)
         .with_client_auth_cert(
             vec![CertificateDer::from_pem_slice(own)?],

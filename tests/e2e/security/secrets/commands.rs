@@ -35,6 +35,7 @@ const LOCAL: &[(&str, &[i32])] = &[
         "release verify DIR/token --key RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO3",
         &[1],
     ),
+    ("release push DIR/token --to 127.0.0.1:1/muster:1", &[1]),
     ("completion bash", &[0]),
     ("config diff", &[0, 2]),
     // There is no terminal. An editor of the environment may change nothing.

@@ -56,7 +56,7 @@ impl EtcdTls {
         }
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.key().to_vec()));
         let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(EtcdTlsError::Certificate)?
             .with_root_certificates(roots)
             .with_client_auth_cert(own.chain().to_vec(), key)

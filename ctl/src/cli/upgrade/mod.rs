@@ -1,13 +1,20 @@
 //! `upgrade`: a rollout of a release, and the last step afterwards.
 
+mod image;
+mod preflight;
+
+use std::path::PathBuf;
+
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use muster_messages::operator::disruption::{Kind, Reboot, Upgrade as ToRelease};
 use muster_messages::operator::{FeatureLevels, FinishUpgradeReply, FinishUpgradeRequest};
 use serde::Serialize;
 
+use self::image::ImageOptions;
 use super::confirm::confirm;
 use super::failure::CommandFailure;
+use super::parse;
 use super::rollout::{DrainPolicy, Start};
 use crate::client::{ApiClient, CallIdempotency};
 use crate::output::{Printer, Render};
@@ -17,10 +24,12 @@ use crate::output::{Printer, Render};
 #[command(
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
-    group(ArgGroup::new("upgrade_to").required(true).args(["release", "kubernetes", "os"])),
+    group(ArgGroup::new("upgrade_to").required(true).args(["image", "release", "kubernetes", "os"])),
     // A new release needs a longer proof than a restart.
     mut_arg("settle", |settle| settle.default_value("1m")),
     after_help = "Examples:\n  \
+    musterctl upgrade --image muster-0.2.0.release         verify, import, start and watch\n  \
+    musterctl upgrade --image registry.example.com/muster:0.2.0 -n cp-1\n  \
     musterctl upgrade --release 0.2.0 --dry-run            the order, and what it would wait for\n  \
     musterctl upgrade --release 0.2.0 --canary 1 --watch   the first node, until `rollout resume`\n  \
     musterctl upgrade --kubernetes 1.35 --watch            the release that has this version of Kubernetes\n  \
@@ -29,32 +38,88 @@ use crate::output::{Printer, Render};
 pub(crate) struct Upgrade {
     #[command(subcommand)]
     command: Option<UpgradeCommand>,
-    /// Version of a release that the cluster keeps, as `musterctl release list` shows it
+    /// Release to verify, import and roll out, as a file, a URL or a reference in an OCI registry; implies --watch
+    #[arg(long, short, value_name = "FILE|URL|REFERENCE", value_parser = parse::path)]
+    image: Option<PathBuf>,
+    #[command(flatten)]
+    image_options: ImageOptions,
+    /// Instead, the version of a release that the cluster keeps, as `musterctl release list` shows it
     #[arg(long, value_name = "VERSION")]
     release: Option<String>,
     /// Instead, the newest release that has this version of Kubernetes, such as 1.35 or 1.35.2
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["release", "os"], value_parser = NonEmptyStringValueParser::new())]
     kubernetes: Option<String>,
+    /// Instead, reboot the machines into this version or image of their operating system, as their driver names it
+    #[arg(long, value_name = "TARGET", value_parser = NonEmptyStringValueParser::new(),
+        conflicts_with_all = ["release", "architecture", "retry_failed", "allow_downgrade", "no_drain"])]
+    os: Option<String>,
+    #[command(flatten)]
+    options: UpgradeOptions,
+}
+
+/// Upgrade to the newest imported release that has a version of Kubernetes, and watch it
+#[derive(Debug, Args)]
+#[command(
+    mut_arg("settle", |settle| settle.default_value("1m")),
+    after_help = "Examples:\n  \
+    musterctl upgrade-k8s --to 1.35.2 --dry-run\n  \
+    musterctl upgrade-k8s --to v1.35            the same as `upgrade --kubernetes 1.35 --watch`"
+)]
+pub(crate) struct UpgradeKubernetes {
+    /// Version of Kubernetes, such as 1.35 or v1.35.2
+    #[arg(long, value_name = "VERSION", value_parser = NonEmptyStringValueParser::new())]
+    to: String,
+    #[command(flatten)]
+    options: UpgradeOptions,
+}
+
+/// Options of every upgrade.
+#[derive(Debug, Args)]
+struct UpgradeOptions {
     /// Architecture of the release and of the selected nodes [default: that of the control plane]
-    #[arg(long, value_name = "NAME", conflicts_with = "os", value_parser = ["x86_64", "aarch64"])]
+    #[arg(long, value_name = "NAME", value_parser = ["x86_64", "aarch64"])]
     architecture: Option<String>,
     /// Also try the release on nodes where it has failed before
-    #[arg(long, conflicts_with = "os")]
+    #[arg(long)]
     retry_failed: bool,
     /// Accept a release that is older than the version of a node
-    #[arg(long, conflicts_with = "os")]
+    #[arg(long)]
     allow_downgrade: bool,
-    /// Instead, reboot the machines into this version or image of their operating system, as their driver names it
-    #[arg(long, value_name = "TARGET", conflicts_with = "release", value_parser = NonEmptyStringValueParser::new())]
-    os: Option<String>,
     /// Keep the pods on a node whose kubelet gets another minor version; it may restart their containers
-    #[arg(long, conflicts_with_all = ["os", "drain_policy"])]
+    #[arg(long, conflicts_with = "drain_policy")]
     no_drain: bool,
     /// Treatment of a node that is not drained after half of the deadline
     #[arg(long, value_enum, value_name = "POLICY", default_value_t)]
     drain_policy: DrainPolicy,
     #[command(flatten)]
     start: Start,
+}
+
+impl UpgradeOptions {
+    /// Returns the upgrade without its version, and the options of the rollout.
+    fn split(mut self) -> (ToRelease, Start) {
+        self.start.drain_policy = self.drain_policy;
+        let upgrade = ToRelease {
+            architecture: self.architecture.unwrap_or_default(),
+            retries_failed: self.retry_failed,
+            allows_downgrade: self.allow_downgrade,
+            skips_drain: self.no_drain,
+            ..ToRelease::default()
+        };
+        (upgrade, self.start)
+    }
+}
+
+impl UpgradeKubernetes {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let (upgrade, start) = self.options.split();
+        let kind = Kind::Upgrade(ToRelease { kubernetes: self.to, ..upgrade });
+        start.watching().run(kind, api, out).await
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -78,27 +143,26 @@ impl Upgrade {
     }
 
     pub(crate) async fn run(
-        mut self,
+        self,
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        self.start.drain_policy = self.drain_policy;
+        let (upgrade, start) = self.options.split();
         match self.command {
             Some(UpgradeCommand::Finish(finish)) => finish.run(api, out).await,
+            None if let Some(image) = &self.image => {
+                Box::pin(self.image_options.run(image, (upgrade, start), api, out)).await
+            }
             None if let Some(os) = self.os.clone() => {
-                self.start.run(Kind::Reboot(Reboot { os }), api, out).await
+                start.run(Kind::Reboot(Reboot { os }), api, out).await
             }
             None => {
                 // clap requires one of the two versions.
-                let release = ToRelease {
-                    version: self.release.unwrap_or_default(),
-                    kubernetes: self.kubernetes.unwrap_or_default(),
-                    architecture: self.architecture.unwrap_or_default(),
-                    retries_failed: self.retry_failed,
-                    allows_downgrade: self.allow_downgrade,
-                    skips_drain: self.no_drain,
-                };
-                self.start.run(Kind::Upgrade(release), api, out).await
+                let version = self.release.unwrap_or_default();
+                let kubernetes = self.kubernetes.unwrap_or_default();
+                start
+                    .run(Kind::Upgrade(ToRelease { version, kubernetes, ..upgrade }), api, out)
+                    .await
             }
         }
     }
@@ -160,7 +224,7 @@ mod tests {
     fn an_upgrade_without_a_target_names_every_way_to_give_one() {
         let command = || Upgrade::augment_args(clap::Command::new("upgrade"));
         let error = command().try_get_matches_from(["upgrade"]).unwrap_err().to_string();
-        for option in ["--release", "--kubernetes", "--os"] {
+        for option in ["--image", "--release", "--kubernetes", "--os"] {
             assert!(error.contains(option), "{error}");
             assert!(command().try_get_matches_from(["upgrade", option, "1"]).is_ok(), "{option}");
         }
