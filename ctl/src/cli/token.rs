@@ -63,7 +63,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "TEXT", default_value = "", value_parser = parse::description)]
     description: String,
     /// Write a worker's complete node.yaml with the token to this file, or - for standard output
-    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    #[arg(long, value_name = "FILE")]
     node_config: Option<PathBuf>,
     /// With --node-config: take the paths, subnets and pod network from this node.yaml [default: the defaults,
     /// and the bundled Kubernetes]
