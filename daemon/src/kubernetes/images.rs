@@ -58,8 +58,7 @@ impl ImageImporter {
             if !self.has_containerd() {
                 continue;
             }
-            let archives =
-                [files(&self.binaries.join("images")), self.releases(), self.kept()].concat();
+            let archives = [installed(&self.binaries), self.releases(), self.kept()].concat();
             attempts.retain(|known, _| archives.contains(known));
             for archive in archives {
                 let delay = match attempts.get(&archive) {
@@ -117,7 +116,7 @@ impl ImageImporter {
             .collect();
         let archive = Arc::clone(&stored);
         let path = blocking(move || archive.images()).await?;
-        Box::pin(self.import_path(&path, ImageOverwritePolicy::Replace)).await?;
+        Box::pin(import_path(&self.images, &path, ImageOverwritePolicy::Replace)).await?;
         blocking(move || {
             newer.iter().try_for_each(|other| other.set_imported(false))?;
             stored.set_imported(true)
@@ -135,14 +134,27 @@ impl ImageImporter {
             }
             Archive::Kept(digest) => return Box::pin(self.import_kept(digest)).await,
         };
-        Box::pin(self.import_path(&path, existing)).await
+        Box::pin(import_path(&self.images, &path, existing)).await
     }
+}
 
-    async fn import_path(&self, path: &Path, existing: ImageOverwritePolicy) -> Result<(), String> {
-        let file = fs::File::open(path).map_err(|error| error.to_string())?;
-        let imported = self.images.import_file(file, &path.to_string_lossy(), existing).await;
-        imported.map(drop).map_err(|error| error.to_string())
+/// Imports the archives next to the programs of Kubernetes. [`ImageImporter`] reports those that fail.
+pub(super) async fn import_installed(images: &ImageStore, binaries: &Path) {
+    for archive in installed(binaries) {
+        if let Archive::File(path, _) = archive {
+            Box::pin(import_path(images, &path, ImageOverwritePolicy::Replace)).await.ok();
+        }
     }
+}
+
+async fn import_path(
+    images: &ImageStore,
+    path: &Path,
+    existing: ImageOverwritePolicy,
+) -> Result<(), String> {
+    let file = fs::File::open(path).map_err(|error| error.to_string())?;
+    let imported = images.import_file(file, &path.to_string_lossy(), existing).await;
+    imported.map(drop).map_err(|error| error.to_string())
 }
 
 /// Runs work on the disk.
@@ -153,8 +165,12 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|error| chain(&error))
 }
 
-fn files(directory: &Path) -> Vec<Archive> {
-    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+fn installed(binaries: &Path) -> Vec<Archive> {
+    let paths = fs::read_dir(binaries.join("images"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let archive = |path: PathBuf| {
         let changed = path.metadata().and_then(|metadata| metadata.modified()).ok()?;
         (path.extension()? == "tar").then_some(Archive::File(path, changed))

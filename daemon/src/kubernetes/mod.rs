@@ -12,9 +12,10 @@ mod saved_spec;
 mod secondary_address;
 mod source;
 mod unit;
+pub mod warm_up;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +36,8 @@ use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::error::chain;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY};
-use muster_types::{ClusterId, NodeId};
+use muster_types::kubernetes::{API_SERVER, CONTAINERD, ClusterNetwork, KUBELET, PROXY};
+use muster_types::{ClusterId, NodeId, NodeName, Role};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -200,16 +201,9 @@ impl KubernetesController {
     /// Returns `None` on a node that has not run Kubernetes.
     fn spec_without_keys(&self) -> Option<NodeSpec> {
         let address = self.status.reader().get(|node| node.local_address);
-        Some(NodeSpec {
-            name: self.node_calls.status.name.clone(),
-            role: self.node_calls.status.role,
-            address: address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
-            secondary_address: None,
-            network: last_network::read(&self.state_dir)?,
-            is_tainted: false,
-            flags: BTreeMap::new(),
-            keys: KubernetesKeyFiles::default(),
-        })
+        let (node, network) = (&self.node_calls.status, last_network::read(&self.state_dir)?);
+        let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        Some(spec_without_keys(node.name.clone(), node.role, address, network))
     }
 
     async fn record_network(&self, specs: &SpecReceiver) {
@@ -367,6 +361,25 @@ impl KubernetesController {
                 }
             });
         }
+    }
+}
+
+/// Returns a spec for what needs neither keys nor the cluster's configuration.
+fn spec_without_keys(
+    name: NodeName,
+    role: Role,
+    address: IpAddr,
+    network: ClusterNetwork,
+) -> NodeSpec {
+    NodeSpec {
+        name,
+        role,
+        address,
+        secondary_address: None,
+        network,
+        is_tainted: false,
+        flags: BTreeMap::new(),
+        keys: KubernetesKeyFiles::default(),
     }
 }
 

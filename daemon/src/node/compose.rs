@@ -19,6 +19,7 @@ use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::{error, info};
 
 use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, rejection_queue};
@@ -175,6 +176,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         status: status.clone(),
         node_calls,
         hello: hello_handler,
+        warm_up: TaskTracker::new(),
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
     let status = status.reader();

@@ -1,5 +1,7 @@
 //! Machines that are unfit, restart, leave, or are all lost.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
 use muster_tests::ctl::{binary, output_of};
 use muster_tests::lab::{AddressFamilies, inside};
@@ -11,7 +13,7 @@ use serde_json::json;
 
 use super::availability::repeat_during;
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
-use super::machine::shell;
+use super::machine::{pid, shell};
 use super::{cordons, debug, restore, rotation};
 
 /// Lists the processes of the workload and the key of kubelet.
@@ -59,6 +61,25 @@ fn all_problems_of_a_machine_are_reported_at_once() {
         ] {
             ensure!(printed.contains(problem), "{printed}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_machine_unpacks_its_images_while_it_waits_for_the_other_founders() {
+    scenario("kubernetes-warm-up", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).kubernetes())?;
+        cluster.start("cp-1")?;
+        let host = &cluster.node("cp-1").host;
+        let snapshots = host.dir().join("state/kubernetes/containerd");
+        eventually("the unpacked images, and the end of containerd", || {
+            let mut find = std::process::Command::new("find");
+            let files = output_of(find.arg(&snapshots).args(["-type", "f"]))?.success()?;
+            ensure!(files.contains("/fs/pause") && files.contains("/fs/bin/busybox"), "{files}");
+            ensure!(pid(host, "containerd").is_err(), "containerd runs");
+            Ok(())
+        })?;
+        ensure!(cluster.cluster_ids_on_disk()?.values().all(BTreeSet::is_empty));
         Ok(())
     });
 }

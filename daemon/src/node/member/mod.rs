@@ -7,14 +7,11 @@ mod logged_reasons;
 mod worker;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_formation::planner::without_address_count;
 use muster_formation::{self, FormationOutcome};
-use muster_kubernetes::host::KubernetesHost;
-use muster_kubernetes::preflight;
 use muster_sources::DiscoverySources;
 use muster_state::feature_level::SUPPORTED;
 use muster_transport::endpoint::Endpoint;
@@ -23,6 +20,7 @@ use muster_types::{ClusterId, NodeId, Role};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info};
 
 use crate::api::hello::HelloService;
@@ -33,6 +31,7 @@ use crate::health::status::{
     BuiltinKubernetesService, NodeLifecycleStage, StatusReader, StatusWriter,
 };
 use crate::kubernetes::KubernetesController;
+use crate::kubernetes::warm_up::WarmUp;
 use crate::machine::calls::NodeCalls;
 use crate::membership::check::MembershipCheck;
 use crate::membership::file::NodeMembership;
@@ -70,6 +69,8 @@ pub struct MemberRuntime {
     pub node_calls: Arc<NodeCalls>,
     /// The hello service.
     pub hello: Arc<HelloService>,
+    /// Has the task that prepares Kubernetes during the search.
+    pub warm_up: TaskTracker,
 }
 
 /// Delay before the next accept if the machine is out of file descriptors.
@@ -93,7 +94,12 @@ struct Founder {
 impl MemberRuntime {
     /// Waits until this node is a member, then runs the member's tasks until `stop`.
     pub async fn run(self, fatal_sender: mpsc::Sender<FatalError>, stop: CancellationToken) {
-        match stop.run_until_cancelled(self.wait_for_membership()).await {
+        let searching = stop.child_token();
+        let warm_up = self.warm_up.clone();
+        self.warm_up_kubernetes(searching.clone());
+        let formed = stop.run_until_cancelled(self.wait_for_membership()).await;
+        searching.cancel();
+        match formed {
             None => {}
             Some(Err(fatal)) => {
                 fatal_sender.send(fatal).await.ok();
@@ -103,6 +109,7 @@ impl MemberRuntime {
                 self.run_member(joined_as, membership, fatal_sender, stop).await;
             }
         }
+        warm_up.wait().await;
     }
 
     /// Waits until this node belongs to a cluster. Returns how it got in, and its membership.
@@ -112,11 +119,7 @@ impl MemberRuntime {
             let membership = membership.ok_or(FatalError::TaskExited("formation"))?;
             return Ok((JoinedAs::Joiner, membership));
         };
-        let formed = tokio::select! {
-            biased;
-            formed = self.wait_until_formed(formation) => formed,
-            never = Box::pin(self.read_kubernetes_versions()) => match never {},
-        };
+        let formed = self.wait_until_formed(formation).await;
         let prepared = &self.prepared;
         match formed {
             None => Err(FatalError::TaskExited("formation")),
@@ -176,16 +179,16 @@ impl MemberRuntime {
         }
     }
 
-    /// Uses the time of the search for the slowest check of the machine. Never returns.
-    async fn read_kubernetes_versions(&self) -> Infallible {
-        let PreparedNode { config, state, .. } = &self.prepared;
-        if let Some(file) = &config.kubernetes {
-            let host =
-                KubernetesHost::inspect(&file.binaries, &StateDir::kubernetes_in(state.path()))
-                    .with_cri_socket(file.cri_socket.clone());
-            preflight::read_versions(&host, config.role, &file.network).await;
+    /// Uses the time of a new node's search for Kubernetes, until `stop`.
+    fn warm_up_kubernetes(&self, stop: CancellationToken) {
+        let PreparedNode { config, state, membership, .. } = &self.prepared;
+        if let Some(file) = config.kubernetes.clone().filter(|_| membership.is_none()) {
+            let state_dir = StateDir::kubernetes_in(state.path());
+            self.warm_up.spawn(
+                WarmUp { name: config.name.clone(), role: config.role, file, state_dir }.run(stop),
+            );
         }
-        std::future::pending().await
+        self.warm_up.close();
     }
 
     /// Closes operators' connections.
@@ -350,7 +353,9 @@ impl MemberRuntime {
         member_tasks.stop_etcd = CancellationToken::new();
         let (stop, stop_etcd) =
             (member_tasks.stop.clone(), member_tasks.stop_etcd.clone().drop_guard());
+        let warm_up = self.warm_up.clone();
         member_tasks.tasks.spawn("kubernetes", async move {
+            warm_up.wait().await;
             controller.run(stop).await;
             drop(stop_etcd);
         });

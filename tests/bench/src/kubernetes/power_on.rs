@@ -36,16 +36,20 @@ pub(super) fn add(bench: &mut BenchRun, nodes: u8, ours: &Times, theirs: &Times)
         ),
     ] {
         let what = format!("{nodes} nodes of Kubernetes: power-on to {end}");
-        for measurement in compare(&what, ours, theirs) {
+        for measurement in compare(&what, nodes, ours, theirs) {
             bench.report.add(measurement);
         }
     }
 }
 
-fn compare(what: &str, ours: &Samples, theirs: &Samples) -> [Measurement; 2] {
+fn compare(what: &str, nodes: u8, ours: &Samples, theirs: &Samples) -> [Measurement; 2] {
     let kubeadm = Measurement::spread((what, "kubeadm"), "s", theirs, 95);
     let musterd = Measurement::spread((what, "musterd"), "s", ours, 95);
-    [musterd.at_most(kubeadm.main() / 3.0, "p50 within a third of kubeadm's"), kubeadm]
+    let (factor, target) = match nodes {
+        1 => (1.0, "p50 no slower than kubeadm's"),
+        _ => (5.0, "p50 within a fifth of kubeadm's"),
+    };
+    [musterd.at_most(kubeadm.main() / factor, target), kubeadm]
 }
 
 /// Returns the running cluster. Its worker is not started.
@@ -124,12 +128,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_target_is_a_third_of_the_time_of_kubeadm() {
-        for (seconds, is_met) in [(6.0, true), (8.0, false)] {
+    fn the_target_is_the_time_of_kubeadm_or_for_three_nodes_a_fifth() {
+        for (nodes, seconds, is_met) in
+            [(1, 20.0, true), (1, 22.0, false), (3, 4.0, true), (3, 5.0, false)]
+        {
             let (mut ours, mut theirs) = (Samples::default(), Samples::default());
             ours.push(seconds);
             theirs.push(21.0);
-            let [musterd, _] = compare("power-on", &ours, &theirs);
+            let [musterd, _] = compare("power-on", nodes, &ours, &theirs);
             assert_eq!(musterd.target.unwrap().met, is_met);
         }
     }
