@@ -166,11 +166,14 @@ pub fn is_slot_kept_for_operator(state: &ClusterState, now: UnixMillis) -> bool 
     let is_recent = |time: UnixMillis| now.abs_diff(time) < OPERATOR_PRIORITY;
     let of_operators = state.rollouts().filter(|rollout| !rollout.disruption.is_routine());
     // An abort may change no node, and the restart of a kubelet is not kept.
-    let aborts = state
-        .audit()
-        .filter(|entry| entry.action == AuditAction::AbortRollout.as_str() && entry.is_ok());
     let changes = of_operators.flat_map(|rollout| &rollout.nodes).map(|node| node.since);
-    changes.chain(aborts.map(|entry| entry.time)).any(is_recent)
+    changes.chain(abort_times(state)).any(is_recent)
+}
+
+/// Returns the times at which operators have aborted a rollout. They show intent; no lock depends on them.
+pub(super) fn abort_times(state: &ClusterState) -> impl Iterator<Item = UnixMillis> {
+    let aborts = state.audit().filter(|entry| entry.action == AuditAction::AbortRollout.as_str());
+    aborts.filter(|entry| entry.is_ok()).map(|entry| entry.time)
 }
 
 /// Returns the changes of Raft's and etcd's membership that are not complete.

@@ -127,8 +127,12 @@ impl ClusterState {
         }
         let is_upgrade = matches!(last.disruption, Disruption::Upgrade { .. });
         let is_open = self.rollout().is_some_and(|current| current.id == last.id);
-        let has_failed =
-            last.nodes.iter().any(|node| matches!(node.progress, NodeProgress::Failed { .. }));
+        // A node that fails after the abort does not change what the operator meant.
+        let aborted_at = super::gate::abort_times(self).filter(|at| *at > last.created_at).min();
+        let has_failed = last.nodes.iter().any(|node| {
+            matches!(node.progress, NodeProgress::Failed { .. })
+                && aborted_at.is_none_or(|at| node.since <= at)
+        });
         let is_named = |digest: &Digest| self.version_of(digest).as_deref() == Some(from);
         // An operator who interrupts an upgrade means that one, even if it has changed no node yet.
         let is_interrupted =

@@ -186,6 +186,21 @@ fn a_rollback_that_interrupts_an_upgrade_spares_the_one_before() {
     assert!(state.rollback_warnings(&digest(2))[0].ends_with("so the nodes leave 0.2.0"));
 }
 
+/// The bug: the repeated command left 0.2.0 on all nodes.
+#[test]
+fn a_node_that_fails_after_the_abort_does_not_send_a_rollback_further_back() {
+    let mut model = Model::new(4);
+    model.upgrade(2, &NODES, None);
+    model.upgrade(3, &[], None);
+    model.replica.done(grant(&model.replica, 1));
+    model.replica.advance(1_000);
+    model.abort();
+    model.replica.advance(1_000);
+    model.replica.done(settle(&model.replica, 1, Some("it returned")));
+    model.roll_back(&NODES);
+    assert!(model.all_run(2));
+}
+
 #[test]
 fn a_good_release_is_left_only_by_name_after_a_rollback_or_an_abort() {
     let mut model = Model::new(4);
