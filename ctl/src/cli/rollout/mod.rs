@@ -38,7 +38,7 @@ pub(crate) enum RolloutCommand {
     List,
     /// Disrupt no further node until the rollout is resumed
     #[command(after_help = "Examples:\n  musterctl rollout pause")]
-    Pause,
+    Pause(Which),
     /// Continue a paused rollout; nodes that have failed stay as they are
     #[command(after_help = "Examples:\n  musterctl rollout resume")]
     Resume,
@@ -76,6 +76,15 @@ pub(crate) struct Abort {
     /// Do not wait for nodes that have not returned: another rollout may then disrupt a second node
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    which: Which,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Which {
+    /// A rollout that a later one has overtaken, as `musterctl rollout list` shows it [default: the latest]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+    id: Option<u64>,
 }
 
 impl RolloutCommand {
@@ -84,6 +93,10 @@ impl RolloutCommand {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        let named = match &self {
+            Self::Pause(which) | Self::Abort(Abort { which, .. }) => which.id,
+            _ => None,
+        };
         let (action, node, force) = match self {
             Self::Status(Status { watch: true }) => {
                 return follow(None, Goal::AllNodes, api, out).await;
@@ -98,15 +111,15 @@ impl RolloutCommand {
                 let reply = list_rollouts(api).await?;
                 return Ok(out.show(&RolloutListView::from(reply))?);
             }
-            Self::Pause => (Action::Pause, String::new(), false),
+            Self::Pause(_) => (Action::Pause, String::new(), false),
             Self::Resume => (Action::Resume, String::new(), false),
             Self::Retry => (Action::Retry, String::new(), false),
             Self::Skip(Skip { name }) => (Action::Skip, name, false),
-            Self::Abort(Abort { force }) => (Action::Abort, String::new(), force),
+            Self::Abort(Abort { force, .. }) => (Action::Abort, String::new(), force),
         };
         // With its id, the request can be repeated: it never means a later rollout.
         let before = list_rollouts(api).await?;
-        let id = before.rollouts.last().map_or(0, |rollout| rollout.id);
+        let id = named.unwrap_or_else(|| before.rollouts.last().map_or(0, |rollout| rollout.id));
         let idempotency = idempotency(action, before.rollouts.last());
         let request = ControlRolloutRequest { id, action: action.into(), node, force };
         let what = "control the rollout";
@@ -115,10 +128,10 @@ impl RolloutCommand {
                 client.control_rollout(request).await
             })
             .await?;
-        let is_open = |other: &&Rollout| other.id != id && other.phase() == Phase::Running;
+        let is_open = |other: &&Rollout| other.id < id && other.phase() == Phase::Running;
         for other in before.rollouts.iter().filter(is_open) {
             print_notice(&format!(
-                "Rollout {} is unchanged, and continues after this one; see `musterctl rollout list`.",
+                "Rollout {0} is unchanged, and continues after this one; `--id {0}` pauses or aborts it.",
                 other.id
             ));
         }

@@ -178,6 +178,9 @@ impl ClusterState {
         if let Some(rollout) = self.rollout().filter(|_| continues) {
             self.authorize_actor(&control.by, rollout.disruption.required_method())?;
         }
+        if let Some(outcome) = self.control_deferred(control) {
+            return Ok(outcome);
+        }
         self.change_rollout(at, control.rollout, |rollout| rollout.control(at, &control.action))
     }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use muster_types::UnixMillis;
 
-use super::{Disruption, Rollout, RolloutPhase, window};
-use crate::command::StartRollout;
+use super::{Disruption, PauseReason, Rollout, RolloutPhase, window};
+use crate::command::{ControlRollout, RolloutAction, StartRollout};
 use crate::feature_level::SLOT_HOLDS;
-use crate::{ClusterState, CommandRefusal, RefusalKind};
+use crate::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind};
 
 /// Maximum number of deferred rollouts. There are several if the window of an overtaking one closes too.
 const MAX_DEFERRED: usize = 4;
@@ -71,6 +71,30 @@ impl ClusterState {
             return Err(current.conflict(""));
         }
         self.planned_rollout(start).map(drop)
+    }
+
+    /// Pauses or aborts a deferred rollout. Returns `None` for any other rollout or action.
+    pub(super) fn control_deferred(&mut self, control: &ControlRollout) -> Option<CommandOutcome> {
+        let (level, deferred) = (self.feature_level(), &mut self.rollouts.deferred);
+        let place = deferred.iter().position(|rollout| rollout.id == control.rollout)?;
+        match control.action {
+            RolloutAction::Pause if deferred[place].phase != RolloutPhase::Running => {
+                return Some(CommandOutcome::Unchanged);
+            }
+            RolloutAction::Pause => {
+                Arc::make_mut(&mut deferred[place]).phase =
+                    RolloutPhase::Paused(PauseReason::ByOperator);
+            }
+            // It disrupts no node, so it is over at once.
+            RolloutAction::Abort { .. } => {
+                let aborted = Arc::unwrap_or_clone(deferred.remove(place));
+                self.rollouts.end(Rollout { phase: RolloutPhase::Aborted, ..aborted }, level);
+            }
+            RolloutAction::Resume | RolloutAction::Retry | RolloutAction::Skip { .. } => {
+                return None;
+            }
+        }
+        Some(CommandOutcome::Done)
     }
 
     /// Refuses a start unless the current rollout, if any, can be deferred.

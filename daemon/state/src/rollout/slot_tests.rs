@@ -191,6 +191,18 @@ fn a_rollout_is_overtaken_only_while_it_waits_for_its_window() {
 }
 
 #[test]
+fn a_deferred_rollout_that_is_aborted_does_not_continue() {
+    let mut replica = cluster(3);
+    let planned = begin(&mut replica, on_saturday(start(1, Disruption::RestartNode, &[1, 2, 3])));
+    let urgent = begin(&mut replica, start(2, Disruption::RestartNode, &[1]));
+    replica.done(abort(planned, false));
+    assert_eq!(replica.state.rollout().map(|rollout| rollout.id), Some(urgent));
+    replica.done(abort(urgent, false));
+    assert!(replica.state.rollout().is_none());
+    assert!(replica.state.rollouts().all(|rollout| rollout.phase == RolloutPhase::Aborted));
+}
+
+#[test]
 fn the_deadline_and_the_permission_of_an_updater_exclude_each_other() {
     let end = |replica: &TestReplica| {
         let rollout = replica.state.rollout()?;
