@@ -2,7 +2,7 @@
 //! operator's key, and the trust anchor that `musterctl` pinned.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
@@ -65,12 +65,12 @@ impl OperatorCredentials {
 
     /// Connects to one node: TCP, TLS with both sides' keys, HTTP/2. Once the connection has ended,
     /// every call fails.
-    pub async fn connect(&self, node: Ipv4Addr) -> Result<OperatorGrpcClient> {
+    pub async fn connect(&self, node: impl Into<IpAddr>) -> Result<OperatorGrpcClient> {
         Ok(OperatorGrpcClient::new(self.channel(node).await?))
     }
 
     /// Like [`Self::connect`], for calls without a generated client.
-    pub async fn channel(&self, node: Ipv4Addr) -> Result<Channel> {
+    pub async fn channel(&self, node: impl Into<IpAddr>) -> Result<Channel> {
         let stream = open(self.config(), SocketAddr::new(node.into(), DEFAULT_PORT)).await?;
         let stream = Mutex::new(Some(stream));
         let connector = service_fn(move |_| {

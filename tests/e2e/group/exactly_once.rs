@@ -4,11 +4,16 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use muster_messages::operator::disruption::{Kind, RestartUnit};
+use muster_messages::operator::{Disruption, StartRolloutRequest};
 use muster_tests::checker::invariants;
 use muster_tests::checker::lost_replies::LostReplies;
 use muster_tests::cluster::eventually;
 use muster_tests::ctl::output_of;
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, scenario};
+use muster_types::wire::REQUEST_ID_METADATA;
 
 #[test]
 fn a_repeated_request_gets_its_first_reply_from_another_node_after_a_restart() {
@@ -24,6 +29,32 @@ fn a_repeated_request_gets_its_first_reply_from_another_node_after_a_restart() {
         cluster.until_healthy()?;
         let violations = invariants::check(&clients.repeat(&cluster, "cp-2")?);
         ensure!(violations.is_empty(), "{violations:#?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_rollout_without_a_nonce_starts_once_for_a_request_id() {
+    scenario("repeated-rollout", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let credentials = OperatorCredentials::of(&cluster)?;
+        let start = |node: &str| {
+            inside(&cluster.operator, async || {
+                let kind = Some(Kind::RestartUnit(RestartUnit { unit: "etcd".into() }));
+                let mut request = tonic::Request::new(StartRolloutRequest {
+                    disruption: Some(Disruption { kind }),
+                    ..Default::default()
+                });
+                request.metadata_mut().insert(REQUEST_ID_METADATA, 1.into());
+                let mut client = credentials.connect(cluster.node(node).host.address()).await?;
+                Ok(client.start_rollout(request).await?.into_inner().rollout.context("none")?.id)
+            })
+        };
+        let first = start("cp-1")?;
+        cluster.run("rollout abort --force")?.success()?;
+        ensure!(start("cp-2")? == first, "a second rollout has started");
         Ok(())
     });
 }

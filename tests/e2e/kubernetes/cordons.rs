@@ -1,7 +1,11 @@
 //! `musterctl cordon`, `uncordon` and `drain`, in the cluster of one control-plane node and a worker.
 
 use anyhow::{Result, ensure};
+use muster_messages::operator::DrainNodeRequest;
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::{LabCluster, eventually};
+use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
 
 use super::kubectl::{Kubectl, audited, until_shown};
 use super::status;
@@ -35,8 +39,27 @@ pub(super) fn a_budget_ends_a_drain_at_its_deadline(
         ensure!(matches!(&outcomes[..], [one] if one.contains("budget both")), "{outcomes:?}");
         Ok(())
     })?;
-    cluster.run("uncordon worker-1")?.success()?;
+    a_repeated_drain_does_not_undo_an_uncordon(cluster)?;
     kubectl.until(IS_CORDONED, "")
+}
+
+fn a_repeated_drain_does_not_undo_an_uncordon(cluster: &LabCluster) -> Result<()> {
+    let credentials = OperatorCredentials::of(cluster)?;
+    let drain = || {
+        inside(&cluster.operator, async || {
+            let address = cluster.node("cp-1").host.ip();
+            let mut request = tonic::Request::new(DrainNodeRequest { deadline_ms: 1_000 });
+            request.metadata_mut().insert(REQUEST_ID_METADATA, 1.into());
+            request.metadata_mut().insert(NODE_METADATA, "worker-1".parse()?);
+            let mut replies = credentials.connect(address).await?.drain_node(request).await?;
+            Ok(replies.get_mut().message().await)
+        })
+    };
+    drain()??;
+    cluster.run("uncordon worker-1")?.success()?;
+    let again = drain()?;
+    ensure!(again.as_ref().is_err_and(|end| end.message().contains("uncordoned")), "{again:?}");
+    Ok(())
 }
 
 /// A rollout holds the worker, and has cordoned it. The cordon is the operator's afterwards.

@@ -8,7 +8,7 @@ use muster_kubernetes::api::cordon::{self, UncordonOutcome};
 use muster_kubernetes::api::drain::{self, PodsLeft};
 use muster_kubernetes::api::nodes::{CordonOwner, PATH};
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb};
-use muster_messages::operator as wire;
+use muster_messages::{OperatorMethod, operator as wire};
 use muster_services::BoxStream;
 use muster_state::AuditAction;
 use muster_state::limits::MAX_ROLLOUT_TIME;
@@ -75,7 +75,9 @@ impl OperatorContext {
             return Err(Status::invalid_argument("the deadline must be from 1ms to 24h"));
         }
         let (mut target, action) = self.begin_on_node(caller, AuditAction::DrainNode).await?;
-        if let Err(error) = self.set_cordon(&mut target, true).await {
+        // A repetition must not undo an uncordon. Its first pass then ends the drain.
+        let cordon = Box::pin(self.set_cordon(&mut target, true));
+        if let Err(error) = self.answer_once(caller, OperatorMethod::CordonNode, cordon).await {
             return action.finish(Err(error)).await;
         }
         let drain = Drain { target, limit, deadline: Instant::now() + limit, last: None };

@@ -38,9 +38,11 @@ enum Effect {
     Action,
     /// Steps that any attempt may complete.
     Steps,
+    /// The handler uses the id itself: as a rollout's nonce, or to claim its first step.
+    ByHandler,
 }
 
-/// Returns `None` for a read, and for a change that its own content identifies: a nonce, a digest or a target value.
+/// Returns `None` for a read, and for a change that its own content identifies: a digest or a target value.
 const fn effect(method: OperatorMethod) -> Option<Effect> {
     use OperatorMethod as M;
     match method {
@@ -64,6 +66,7 @@ const fn effect(method: OperatorMethod) -> Option<Effect> {
         | M::AbortEtcdRestore
         | M::EtcdForfeitLeadership => Some(Effect::Action),
         M::RemoveNode | M::RestoreEtcd => Some(Effect::Steps),
+        M::StartRollout | M::StartPrivilegedRollout | M::DrainNode => Some(Effect::ByHandler),
         _ => None,
     }
 }
@@ -131,7 +134,7 @@ fn uncertain_failure(status: &Status) -> Option<Vec<u8>> {
 
 /// Returns true for a call that only one attempt may run. That attempt must outlive its connection.
 pub(super) const fn is_claimed(method: OperatorMethod) -> bool {
-    matches!(effect(method), Some(Effect::Action))
+    matches!(effect(method), Some(Effect::Action)) || matches!(method, OperatorMethod::DrainNode)
 }
 
 impl OperatorContext {
@@ -142,7 +145,8 @@ impl OperatorContext {
         method: OperatorMethod,
         handler: BoxFuture<'_, Result<R, Status>>,
     ) -> Result<R, Status> {
-        let (Some(id), Some(effect)) = (caller.request, effect(method)) else {
+        let effect = effect(method).filter(|effect| *effect != Effect::ByHandler);
+        let (Some(id), Some(effect)) = (caller.request, effect) else {
             return handler.await;
         };
         let claim = self.begin_attempt(id, effect).await;
@@ -195,7 +199,7 @@ impl OperatorContext {
                 return Ok(None);
             }
             match effect {
-                Effect::Command => Ok(None),
+                Effect::Command | Effect::ByHandler => Ok(None),
                 Effect::Steps => self.before_change().await.map(|_| None),
                 Effect::Action => self.claim(id).await.map(Some),
             }

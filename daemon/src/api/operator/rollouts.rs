@@ -39,8 +39,11 @@ impl OperatorContext {
     pub(super) async fn start_rollout(
         &self,
         caller: &CallContext,
-        request: wire::StartRolloutRequest,
+        mut request: wire::StartRolloutRequest,
     ) -> Result<wire::StartRolloutReply, Status> {
+        if let (0, Some(id)) = (request.nonce, caller.request) {
+            request.nonce = id.0;
+        }
         let state = self.current().await?;
         let dry_run = request.dry_run;
         let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
