@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A control-plane node of kubeadm, as the command of deploy/kubernetes/machine.sh. docs/proof/kubernetes.md lists
+# A control-plane node of kubeadm, as the command of deploy/kubernetes/machine.sh. docs/performance.md lists
 # the differences from a usual installation.
 #
 #   kubeadm.sh install                  imports images of the local programs, writes /var/lib/versions, and ends
