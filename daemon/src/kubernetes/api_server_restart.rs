@@ -10,6 +10,7 @@ use muster_init::units::etcd;
 use muster_kubernetes::units::SupervisedUnit;
 use muster_state::ClusterState;
 use muster_state::etcd::EtcdMemberPhase;
+use muster_state::rollout::SlotClaim;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -72,7 +73,13 @@ async fn renew_certificate(server: &SupervisedUnit, status: &StatusReader) {
         let rank = group.state().control_plane_ids().range(..group.me()).count();
         if is_due(started, rank, clock::now()) {
             sleep(STAGGER * u32::try_from(rank).unwrap_or_default()).await;
-            if !server.running_since().is_some_and(|started| is_due(started, rank, clock::now())) {
+            let state = group.state();
+            // An earlier disruption goes first. The next check is soon enough.
+            if state.may_disrupt(SlotClaim::Rollout { node: group.me() }).is_err()
+                || !server
+                    .running_since()
+                    .is_some_and(|started| is_due(started, rank, clock::now()))
+            {
                 continue;
             }
             info!("restarting the API server to renew its loopback certificate");

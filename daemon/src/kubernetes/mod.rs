@@ -2,6 +2,7 @@
 //! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
 
 mod api_server_restart;
+mod corrupt_etcd;
 mod images;
 mod kubelet_restart;
 pub mod manifest_files;
@@ -336,8 +337,15 @@ impl KubernetesController {
                 SupervisedUnit::new(definition, &shared.host, &shared.specs, &shared.balancer);
             let (name, nodes) = (definition.name, shared.nodes.clone());
             self.node_calls.add_log(name, unit.log.clone());
+            let (sender, obstacle) = watch::channel(None);
+            if let Some(group) =
+                self.status.reader().group().filter(|_| name.as_str() == API_SERVER)
+            {
+                controllers.spawn("etcd-alarms", corrupt_etcd::run(group, sender));
+            }
             let controller = UnitController {
                 definition,
+                obstacle,
                 after: match definition.after {
                     StartDependency::Unit(other) if !shared.host.runs(other.as_str()) => {
                         StartDependency::Nothing

@@ -26,6 +26,8 @@ pub(super) struct UnitController {
     pub(super) definition: &'static UnitDefinition,
     /// The condition of its first start on this machine.
     pub(super) after: StartDependency,
+    /// A reason why it must not run. Reads well after "waits for …".
+    pub(super) obstacle: watch::Receiver<Option<String>>,
     pub(super) balancer: ApiServerBalancer,
     pub(super) keys: watch::Receiver<Option<NodeKeys>>,
     pub(super) orders: UnitOrderWatcher,
@@ -47,7 +49,8 @@ impl UnitController {
                     "its {name}: an operator has stopped it; `musterctl service start {name} -n NODE` starts it"
                 ))
             } else {
-                self.missing_dependency().filter(|_| !is_started)
+                let obstacle = self.obstacle.borrow().clone();
+                obstacle.or_else(|| self.missing_dependency().filter(|_| !is_started))
             };
             let was_started = std::mem::replace(&mut is_started, blocked.is_none());
             let status = statuses.borrow_and_update().clone();

@@ -43,6 +43,16 @@ fn a_running_cluster_returns_to_its_backup_and_its_watchers_follow() {
         kubectl.until("get deployment web -o jsonpath={.status.readyReplicas}", "1")?;
         cluster.until_healthy()?;
 
+        // etcd itself goes on answering reads.
+        cluster.raise_etcd_alarm("cp-1", "CORRUPT")?;
+        cluster.until_shown("status -o json", "the end of etcd's CORRUPT alarm of cp-1")?;
+        eventually("the end of the API server", || {
+            ensure!(super::machine::pid(&cluster.node("cp-1").host, "kube-apiserver").is_err());
+            Ok(())
+        })?;
+        cluster.run("etcd alarms --disarm-corrupt cp-1")?.success()?;
+        kubectl.until(READ_SECRET, "hunter2")?;
+
         // Every cluster stores its first key under the same name.
         cluster.kill("cp-1")?;
         fs::rename(cluster.node("cp-1").host.dir().join("state"), lab.dir().join("old"))?;

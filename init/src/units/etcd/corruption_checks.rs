@@ -1,7 +1,7 @@
 //! etcd's own comparisons of its members' data ("Data Corruption" in its operations guide).
 //!
 //! A member that differs at its start exits. If the leader finds a difference later, it raises the CORRUPT
-//! alarm, and etcd serves no request.
+//! alarm, and etcd accepts no write. It still answers reads.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

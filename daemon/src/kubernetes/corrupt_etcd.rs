@@ -1,0 +1,36 @@
+//! Keeps the API server off while etcd has a CORRUPT alarm.
+//!
+//! The alarm stops only writes. A member with wrong data still answers reads, and a kubelet that misses its pods there
+//! would kill them. Any member counts: etcd names the one that differs from its leader, or none.
+
+use std::time::Duration;
+
+use muster_init::units::etcd::client::AlarmKind;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::etcd::alarms;
+use crate::etcd::clients::EtcdClients;
+use crate::process::clock;
+use crate::raft::RaftGroup;
+
+/// Interval at which this node's member is asked. It answers from memory.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Publishes what the API server waits for. Without an answer, the last one holds. Runs until it is dropped.
+pub(super) async fn run(group: RaftGroup, obstacle: watch::Sender<Option<String>>) {
+    let (mut clients, kind) = (EtcdClients::default(), AlarmKind::Corrupt.to_string());
+    loop {
+        let state = group.state();
+        if let Ok(member) = clients.member(&state, &group.me(), clock::now())
+            && let Ok(status) = member.status().await
+        {
+            let errors = alarms::readable(status.errors, &state);
+            let alarm = errors.iter().find(|error| error.starts_with(&kind));
+            obstacle.send_replace(alarm.map(|alarm| {
+                format!("the end of etcd's {alarm}, whose data may be wrong; see `musterctl etcd alarms`")
+            }));
+        }
+        sleep(INTERVAL).await;
+    }
+}
