@@ -45,6 +45,7 @@ fn restart(state: &ClusterState, nodes: &[u8]) -> Rollout {
         has_reencrypted: false,
         stage: None,
         converges: false,
+        left_out: 0,
     }
 }
 

@@ -74,6 +74,7 @@ impl ClusterState {
             has_reencrypted: false,
             stage: start.stage.filter(|_| start.disruption.is_switch()),
             converges: self.is_convergence(start),
+            left_out: self.left_out(start),
         })
     }
 

@@ -11,6 +11,8 @@ use muster_types::{LogIndex, NodeId};
 
 use super::{Disruption, NodeProgress, Rollout, RolloutNode, RolloutPhase};
 use crate::ClusterState;
+use crate::command::StartRollout;
+use crate::feature_level::CONVERGENCE;
 
 /// An ended upgrade or rollback.
 #[derive(Debug)]
@@ -45,6 +47,15 @@ pub(super) struct ReleaseRecords<'a> {
 }
 
 impl ClusterState {
+    /// Returns [`Rollout::left_out`] for this start.
+    pub(super) fn left_out(&self, start: &StartRollout) -> u32 {
+        let is_counted = self.feature_level() >= CONVERGENCE
+            && matches!(start.disruption, Disruption::Upgrade { .. })
+            && !self.is_convergence(start);
+        let others = self.members().count().saturating_sub(start.nodes.len());
+        if is_counted { u32::try_from(others).unwrap_or(u32::MAX) } else { 0 }
+    }
+
     /// Not for `apply`: the versions of removed releases are no part of the state's digest.
     pub(super) fn ended_switches(&self) -> Vec<EndedSwitch<'_>> {
         let switches = self.rollouts.ended.iter().filter_map(|rollout| match rollout.disruption {
@@ -104,7 +115,7 @@ impl<'a> ReleaseRecords<'a> {
             self.aborted.remove(release);
             let is_complete =
                 self.planned_versions(state, rollout.id).all(|own| own == Some(version));
-            if is_complete && rollout.has_upgraded_a_node() {
+            if is_complete && self.covers_left_out(state, switch) && rollout.has_upgraded_a_node() {
                 self.adopted.pop_if(|last| last.version == *version);
                 self.adopted.push(switch);
                 self.is_partly_undone = false;
@@ -134,6 +145,18 @@ impl<'a> ReleaseRecords<'a> {
             self.adopted.pop_if(|_| !is_kept);
             self.is_partly_undone = is_kept;
         }
+    }
+
+    /// Returns true if the members that an upgrade has left out were planned for its version before. Those that were
+    /// removed since count too: otherwise their removal would turn a canary into the cluster's release.
+    fn covers_left_out(&self, state: &ClusterState, switch: &EndedSwitch<'_>) -> bool {
+        let EndedSwitch { rollout, version, .. } = switch;
+        let selected: BTreeSet<_> = rollout.nodes.iter().map(|node| &node.node).collect();
+        let removed = state.removed().filter(|(_, removal)| removal.removed_index > rollout.id);
+        let all = state.members().map(|member| &member.id).chain(removed.map(|(id, _)| id));
+        let planned =
+            all.filter(|id| !selected.contains(id)).filter_map(|id| self.nodes.get(id)?.planned);
+        planned.filter(|own| own.version == *version).count() >= rollout.left_out as usize
     }
 
     /// Returns the planned version of each member that was admitted before this index.

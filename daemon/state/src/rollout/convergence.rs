@@ -8,6 +8,7 @@ use muster_release::{Digest, Version};
 use muster_types::{NodeId, UnixMillis};
 
 use super::cluster_release::{EndedSwitch, NodeRecord, ReleaseRecords};
+use super::gate::{OPERATOR_PRIORITY, abort_times};
 use super::{
     Disruption, DrainPolicy, NOT_DISRUPTED, NodeProgress, PauseReason, Rollout, RolloutNode,
     RolloutOptions, RolloutPhase, window,
@@ -115,6 +116,15 @@ impl ClusterState {
             return Some(format!("rollout {} is not over", open.id));
         }
         let last = self.rollouts.ended.back()?;
+        if last.converges
+            && last.phase == RolloutPhase::Aborted
+            && abort_times(self).any(|at| now.abs_diff(at) < OPERATOR_PRIORITY)
+        {
+            return Some(format!(
+                "an operator has aborted rollout {} within the last minutes",
+                last.id
+            ));
+        }
         let is_recent = last.nodes.iter().any(|node| now.abs_diff(node.since) < PAUSE);
         is_recent.then(|| format!("rollout {} has just ended", last.id))
     }

@@ -11,7 +11,7 @@ use crate::etcd::EtcdMemberPhase;
 use crate::{ClusterState, QuorumEvidence};
 
 /// Time after an operator's rollout, or an abort, in which no node restarts its kubelet.
-const OPERATOR_PRIORITY: Duration = Duration::from_mins(10);
+pub(super) const OPERATOR_PRIORITY: Duration = Duration::from_mins(10);
 
 /// Answers of the nodes, collected just now.
 #[derive(Debug, Clone)]

@@ -276,6 +276,9 @@ pub struct Rollout {
     /// The leader has started it, to bring a node to the cluster's release.
     #[serde(default, skip_serializing_if = "is_default")]
     pub converges: bool,
+    /// In an operator's upgrade: the number of members that it has not selected.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub left_out: u32,
 }
 
 impl Rollout {

@@ -133,6 +133,20 @@ fn a_release_is_the_clusters_once_every_member_was_planned_for_it() {
 }
 
 #[test]
+fn the_removal_of_the_other_nodes_does_not_make_a_canary_the_clusters_release() {
+    let mut cluster = Cluster::at_level(5);
+    cluster.roll(upgrade(2), &[1, 2, 3, 4], &[]);
+    cluster.0.done(remove(5));
+    assert_eq!(cluster.version(), None);
+
+    let mut in_two_steps = Cluster::at_level(5);
+    in_two_steps.roll(upgrade(2), &[5], &[]);
+    in_two_steps.roll(upgrade(2), &[1, 2, 3, 4], &[]);
+    in_two_steps.0.done(remove(5));
+    assert_eq!(in_two_steps.version().as_deref(), Some("0.2.0"));
+}
+
+#[test]
 fn canaries_selections_and_newer_programs_stay() {
     let mut cluster = Cluster::upgraded();
     cluster.join(6);
@@ -186,6 +200,9 @@ fn a_failure_or_an_abort_is_final_and_frees_the_slot() {
     cluster.disrupt(6, Some("it fell back"));
     cluster.converge(7);
     cluster.control(RolloutAction::Abort { force: false });
+
+    assert!(cluster.obstacle(8).contains("has aborted"), "the operator needs the slot");
+    cluster.0.advance(600_000);
 
     // This one goes down before its grant.
     cluster.converge(8);

@@ -36,6 +36,7 @@ const LOCAL: &[(&str, &[i32])] = &[
         &[1],
     ),
     ("release push DIR/token --to 127.0.0.1:1/muster:1", &[1]),
+    ("components fetch DIR/components-FORM --from DIR/missing.yaml", &[1]),
     ("completion bash", &[0]),
     ("config diff", &[0, 2]),
     // There is no terminal. An editor of the environment may change nothing.
