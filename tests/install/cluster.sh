@@ -69,6 +69,12 @@ part_cluster() {
   before=$(fingerprint cp-1)
   on cp-1 'musterd install --config node.yaml'
   diff <(echo "$before") <(fingerprint cp-1)
+  before=$(on cp-1 'pgrep -x musterd')
+  [[ $(on cp-1 'echo "# a comment" >>node.yaml; musterd install --config node.yaml' 2>&1) == *'with --restart'* ]]
+  [[ $(on cp-1 'pgrep -x musterd') == "$before" ]]
+  on cp-1 'musterd install --config node.yaml --restart --wait 3m'
+  [[ $(on cp-1 'pgrep -x musterd') != "$before" ]]
+  refused cp-1 78 'names another' 'musterd uninstall --purge --config node.yaml'
   on operator 'musterctl init prod --kubernetes --out namesake --no-context >/dev/null; cat namesake/node.yaml' |
     refused cp-1 78 'belongs to another cluster' 'musterd install --config -'
   refused cp-1 78 'belongs to the cluster "prod"' \

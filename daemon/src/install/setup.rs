@@ -1,4 +1,4 @@
-//! `musterd install`: checks first, then writes what differs, and restarts only for a change.
+//! `musterd install`: checks first, then writes what differs, and restarts a member only when asked to.
 
 use std::path::Path;
 use std::{env, io};
@@ -81,6 +81,13 @@ pub fn install(
     systemctl(&["enable", SERVICE])?;
     if is_running && !lock.needs_restart() {
         say("nothing has changed, so the node is not restarted");
+    } else if is_running && is_member && !options.restart && !options.replace_binaries {
+        // The same command may be running on every control-plane node.
+        say(&format!(
+            "the config or the service has changed, and takes effect at the next start; this member is not \
+             restarted\ntry: `musterctl node can-go {}`, then repeat this command with --restart",
+            config.name
+        ));
     } else {
         let verb = if is_running { "restarting" } else { "starting" };
         say(&format!(

@@ -25,7 +25,17 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
     }
     let _lock = InstallLock::acquire("uninstall")?;
     ownership::check_files()?;
-    let state_dir = args.state_dir.clone().or_else(|| ownership::installed_state_dir(args));
+    let installed = ownership::installed_state_dir(args);
+    let is_recorded = Path::new(STATE_DIR_FILE).exists();
+    let names_other_state = is_recorded && args.state_dir.is_some() && args.state_dir != installed;
+    if names_other_state || args.config != Path::new(DEFAULT_CONFIG) {
+        return Err(FatalError::Machine(
+            "`uninstall` removes the installed node, and --config or --state-dir names another; nothing was \
+             changed\nomit that option"
+                .to_owned(),
+        ));
+    }
+    let state_dir = args.state_dir.clone().or(installed);
     let state_dir = state_dir.filter(|path| path.exists());
     if purge {
         // The path may name another directory by now.

@@ -103,6 +103,9 @@ pub struct InstallOptions {
     /// Switch a member to the binaries of this package. It restarts at once, outside of any rollout
     #[arg(long)]
     pub replace_binaries: bool,
+    /// Restart a running member if its config or service has changed. That is outside of any rollout
+    #[arg(long)]
+    pub restart: bool,
     /// Passed on to the service: this node's name
     #[arg(long, value_name = "NAME")]
     pub name: Option<NodeName>,

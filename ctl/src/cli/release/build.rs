@@ -32,8 +32,8 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Build the release FILE from DIR: musterd, and any of musterctl, muster-init, etcd, Kubernetes, containerd, runc, CNI plugins, catatonit and images.tar
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    musterctl release build dist muster-0.2.0.release\n  \
-    musterctl release build dist muster-0.2.0.release --upgrade-from 0.1.0 --block 0.1.2,0.1.3")]
+    musterctl release build binaries muster-0.2.0.release\n  \
+    musterctl release build binaries muster-0.2.0.release --upgrade-from 0.1.0 --block 0.1.2,0.1.3")]
 pub(crate) struct Build {
     /// Directory with the programs
     #[arg(value_name = "DIR", value_parser = parse::path)]
