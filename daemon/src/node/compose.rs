@@ -165,7 +165,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     let (quic, calls) = (quic.with_rejections(rejections), service(node_server(&node_calls)));
     endpoint_tasks.spawn("endpoint", quic.run(hello_service, calls, stop_endpoint.clone()));
 
-    let lock = Arc::clone(&prepared.state);
+    let (lock, writer, status) = (Arc::clone(&prepared.state), status.clone(), status.reader());
     let member = MemberRuntime {
         prepared,
         endpoint,
@@ -173,13 +173,12 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         trust_store,
         sources,
         formation,
-        status: status.clone(),
+        status: writer,
         node_calls,
         hello: hello_handler,
         warm_up: TaskTracker::new(),
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
-    let status = status.reader();
     Ok(Daemon { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, status, _lock: lock })
 }
 
