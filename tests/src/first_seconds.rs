@@ -140,7 +140,7 @@ pub fn member(epoch: u64) -> Result<EtcdSpec> {
     Ok(EtcdSpec {
         binary: InstalledEtcdProgram {
             path: "/nowhere/etcd".into(),
-            version: ProgramVersion { major: 3, minor: 5, patch: 0 },
+            version: ProgramVersion { major: 3, minor: 5, patch: 30 },
         },
         agreed_version: None,
         generation: EtcdGeneration(u32::try_from(epoch)?),

@@ -171,7 +171,7 @@ fn an_etcd_that_skips_a_minor_version_leaves_the_data_alone() {
     let refused = dir.check_start(&spec).unwrap_err();
     assert!(matches!(refused, StartCheckError::Version(_)), "{refused}");
     assert_eq!(dir.generation_state(spec.generation).unwrap(), before);
-    spec.binary.version.minor = 5;
+    spec.binary.version = ProgramVersion { major: 3, minor: 5, patch: 30 };
     dir.check_start(&spec).unwrap();
     assert_eq!(last(&dir), Some(spec.binary.version));
 }
