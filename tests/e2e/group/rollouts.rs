@@ -161,7 +161,11 @@ fn a_start_is_repeated_and_its_rollout_watched_through_an_outage() {
         inside(&cluster.operator, async || {
             let first = access.operator("cp-1").start_rollout(request.clone()).await?.into_inner();
             let again = access.operator("cp-1").start_rollout(request).await?.into_inner();
-            ensure!(first == again, "{first:?} {again:?}");
+            // The other fields are what the first call has observed.
+            ensure!(
+                first.rollout.is_some() && first.rollout == again.rollout,
+                "{first:?} {again:?}"
+            );
             Ok(())
         })?;
         cluster.ctl(&["rollout", "abort"])?.success()?;
