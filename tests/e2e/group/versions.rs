@@ -334,7 +334,8 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         cluster.kill("cp-3")?;
         let refusal = finish_with(&cluster, 6)?;
         ensure!(refusal.is_none(), "{refusal:?}");
-        eventually("a later entry", || cluster.run("etcd defrag -n cp-1")?.success())?;
+        let patch = ["config", "patch", "-p", "machine: {nodeLabels: {later: entry}}"];
+        eventually("a later entry", || cluster.ctl_at("cp-1", &patch)?.success())?;
         cluster.node_mut("cp-3").version = DaemonVersion::Current;
         cluster.start("cp-3")?;
         let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
