@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use muster_files::parent;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::binaries::NODE_PREFIX;
 use super::ownership::{self, GENERATED_FILES, STATE_DIR_FILE};
@@ -17,6 +18,12 @@ use crate::startup::state_dir::StateDir;
 
 /// kubelet's parent of all containers.
 const PODS_SLICE: &str = "kubepods.slice";
+
+/// The processes in containerd's cgroup, with cgroup v2 and with v1. It is outside of the service's.
+const CONTAINERD_PROCESSES: [&str; 2] = [
+    "/sys/fs/cgroup/muster/containerd/cgroup.procs",
+    "/sys/fs/cgroup/pids/muster/containerd/cgroup.procs",
+];
 
 /// Stops the node and removes its service; with `purge` also its data. Returns the text for the operator.
 pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
@@ -47,8 +54,7 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
         systemctl(&["disable", "--now", SERVICE])?;
         if has_pods {
             systemctl(&["stop", PODS_SLICE])?;
-            // containerd's shims outlive the service. It fails if there are none.
-            systemctl(&["kill", "--signal=KILL", SERVICE]).ok();
+            kill_shims();
         }
         // It fails for a unit that systemd has forgotten.
         systemctl(&["reset-failed", SERVICE]).ok();
@@ -83,6 +89,15 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
         has_pods.then(|| "reboot to clear the pods' mounts, links and firewall rules".to_owned()),
     );
     Ok(lines.join("\n"))
+}
+
+/// Kills containerd's shims, which outlive it and their containers.
+fn kill_shims() {
+    for list in CONTAINERD_PROCESSES.iter().filter_map(|path| fs::read_to_string(path).ok()) {
+        for pid in list.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
+            kill_process(pid, Signal::KILL).ok(); // it may have ended
+        }
+    }
 }
 
 fn remove_service() -> io::Result<()> {
