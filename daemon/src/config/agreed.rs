@@ -34,6 +34,7 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
         kubernetes,
         devices: _,
         snapshots: _,
+        host: _,
     } = settings;
     let parameters = sysctls.into_iter().map(|(path, value)| {
         (ManagedResource::KernelParameter(path), ResourceContent::of_kernel_parameter(&value))

@@ -349,7 +349,8 @@ impl Checker<'_> {
                 "belongs in node.yaml: a machine needs it before it can reach the cluster",
             );
         }
-        managed_elsewhere(&path)
+        // Muster OS has these sections, so a key in them is a mistake like any other.
+        managed_elsewhere(&path).filter(|_| !path.starts_with("machine."))
     }
 
     /// The reason against a key inside a patch (`patches[0].patch.machine`), if the schema has the field.
@@ -363,6 +364,7 @@ impl Checker<'_> {
                 }
                 Patchability::Never(_)
                 | Patchability::ByName(_)
+                | Patchability::ByMachine(_)
                 | Patchability::NotByLabel(_)
                 | Patchability::Always => None,
             }
@@ -377,7 +379,7 @@ fn in_patch(path: &str) -> Option<&str> {
     Some(within.trim_start_matches('.'))
 }
 
-/// Returns the place where a setting is made that Muster does not make.
+/// Returns the place where a setting is made that Muster does not make on another system than its own.
 pub fn managed_elsewhere(path: &str) -> Option<&'static str> {
     let is_within = |section| {
         path.strip_prefix(section)

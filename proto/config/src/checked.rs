@@ -13,6 +13,11 @@ impl<'a> CheckedDocument<'a> {
         Self(root)
     }
 
+    /// The tree, for readers that both kinds of documents share.
+    pub(super) fn tree(self) -> &'a YamlNode {
+        self.0
+    }
+
     /// The value of a field.
     pub(super) fn get<V>(self, field: &Field<V>) -> V {
         field.find(self.0).expect("the check parsed the value, and a rule requires it")

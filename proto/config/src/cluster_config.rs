@@ -10,14 +10,16 @@ use std::path::PathBuf;
 use super::check;
 use super::field::{BASE_LEVEL, FieldDefinition};
 use super::fields::CLUSTER_CONFIG;
+use super::fields::os::INSTALL_DISK;
 use super::fields::patches::PATCHES;
 use super::fields::settings::{
-    FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, INSTALL_DISK, INTERFACE_NAME, INTERFACES, LABELS,
-    RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
+    FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, LABELS, RELEASE_KEYS, RELEASE_THRESHOLD, SYSCTLS,
 };
+use super::host_config::check_interfaces;
 use super::kubernetes::{KubernetesSettings, check_bind_addresses, refused_flags, refused_labels};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
 use super::manifests::{self, Manifest};
+use super::os::HostConfig;
 use super::patches::Patches;
 use super::problem::{ConfigError, Problems};
 use super::rules;
@@ -46,6 +48,8 @@ pub struct NodeSettings {
     pub kubernetes: KubernetesSettings,
     pub devices: RequiredDevices,
     pub snapshots: SnapshotSchedule,
+    /// Settings that Muster OS applies.
+    pub host: HostConfig,
 }
 
 /// Devices that the host manages, and that the machine must have.
@@ -138,8 +142,9 @@ impl ClusterConfig {
                 ManagedFile { content: FILE_CONTENT.find(item)?, mode: FILE_MODE.find(item)? };
             Some((FILE_PATH.find(item)?, file))
         };
-        let links = tree.at(INTERFACES.path()).map_or(&[][..], YamlNode::items);
-        let links = links.iter().filter_map(|link| INTERFACE_NAME.find(link)).collect();
+        let host = HostConfig::read(&tree);
+        let links = host.interfaces.iter().flatten().filter_map(|link| link.interface.clone());
+        let links = links.collect();
         NodeSettings {
             releases: self.releases(),
             snapshots: self.snapshots(),
@@ -148,6 +153,7 @@ impl ClusterConfig {
             sysctls: SYSCTLS.find(&tree).unwrap_or_default(),
             files: items.iter().filter_map(file).collect(),
             labels,
+            host,
         }
     }
 }
@@ -249,14 +255,13 @@ impl NodeSettings {
             (RELEASE_THRESHOLD.path().to_owned(), threshold.to_string()),
         ];
         let releases = releases.into_iter().filter(|_| !keys.is_empty());
-        let RequiredDevices { disk, links } = &self.devices;
+        let RequiredDevices { disk, .. } = &self.devices;
         let disk =
             disk.as_ref().map(|disk| (INSTALL_DISK.path().to_owned(), disk.display().to_string()));
-        let links = (!links.is_empty()).then(|| (INTERFACES.path().to_owned(), links.join(", ")));
         labels
             .chain(sysctls)
             .chain(disk)
-            .chain(links)
+            .chain(self.host.values())
             .chain(files)
             .chain(releases)
             .chain(self.snapshots.values())
@@ -306,6 +311,7 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
     let patches = Patches::read(&root, &CLUSTER_CONFIG, problems);
     rules::missing_in_items(&CLUSTER_CONFIG, &root, "", "", problems);
     rules::files(&root, "", problems);
+    check_interfaces(&root, "", problems);
     check_bind_addresses(&root, problems);
     manifests::check_names(&root, problems);
     root.remove(PATCHES.path());

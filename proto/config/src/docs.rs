@@ -37,6 +37,7 @@ fn patch(patchable: Patchability) -> &'static str {
     match patchable {
         Patchability::Always | Patchability::NotByLabel(_) => "yes",
         Patchability::ByName(_) => "by name",
+        Patchability::ByMachine(_) => "by machine",
         Patchability::Never(_) => "no",
     }
 }

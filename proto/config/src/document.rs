@@ -114,7 +114,16 @@ impl ConfigDocument {
     /// `machine.network.hostname`, for a document meant for one node. Without it the name comes
     /// from `--name` or from the system.
     pub fn hostname(&self) -> Option<NodeName> {
-        HOSTNAME.find(&self.base).flatten()
+        let own = self.patches.all().filter(|patch| self.patches.is_for_this_machine(patch));
+        let trees = [&self.base].into_iter().chain(own.map(|patch| &patch.change));
+        trees.filter_map(|tree| HOSTNAME.find(tree).flatten()).last()
+    }
+
+    /// Returns the document as a machine with these MAC addresses and this UUID reads it, all in lower case.
+    #[must_use]
+    pub fn on_machine(mut self, ids: &[String]) -> Self {
+        self.patches.machine = ids.to_vec();
+        self
     }
 
     /// The base with every patch that selects the name, in file order. Patches that select by role
@@ -142,6 +151,12 @@ impl ConfigDocument {
         names.extend(founders.iter().map(|(name, _)| name.clone()));
         for name in &names {
             if let Err(error) = self.effective(name) {
+                problems.extend(error);
+            }
+        }
+        for id in self.patches.all().filter_map(|patch| patch.machines.first()) {
+            let document = self.clone().on_machine(std::slice::from_ref(id));
+            if let Some(Err(error)) = document.hostname().map(|name| document.effective(&name)) {
                 problems.extend(error);
             }
         }

@@ -17,6 +17,7 @@ use super::SecretText;
 use super::checked::CheckedDocument;
 use super::fields::{authorities, cluster, machine};
 use super::kubernetes::KubernetesConfig;
+use super::os::{HostConfig, InstallConfig};
 use super::value::HostPort;
 use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
 
@@ -38,6 +39,9 @@ pub struct NodeConfig {
     pub fleet_lock_port: Option<u16>,
     /// Directory for everything that must survive a restart. `--state-dir` overrides it.
     pub state_dir: PathBuf,
+    /// Settings that Muster OS applies.
+    pub host: HostConfig,
+    pub install: InstallConfig,
 }
 
 /// Settings that are the same for every node.
@@ -134,6 +138,8 @@ impl NodeConfig {
             audit: AuditConfig { file: document.get(&machine::AUDIT_FILE) },
             fleet_lock_port: document.get(&machine::FLEET_LOCK_PORT),
             state_dir: document.get(&machine::STATE_DIR),
+            host: HostConfig::read(document.tree()),
+            install: InstallConfig::read(document.tree()),
         }
     }
 

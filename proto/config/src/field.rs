@@ -96,6 +96,8 @@ pub enum Patchability {
     ByName(&'static str),
     /// Only by patches that do not select by label. The text is the message for others.
     NotByLabel(&'static str),
+    /// Only by patches that select by hardware alone. The text is the message for others.
+    ByMachine(&'static str),
     /// Never, with the reason for messages.
     Never(&'static str),
 }

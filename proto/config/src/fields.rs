@@ -12,6 +12,7 @@ pub(super) mod cluster;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
 pub(super) mod machine;
+pub(super) mod os;
 pub(super) mod patches;
 pub(super) mod settings;
 
@@ -30,11 +31,19 @@ use table;
 /// `node.yaml`: what a machine must know before it can reach its cluster.
 pub static NODE_FILE: ConfigSchema = ConfigSchema::new(
     "node.yaml",
-    &[machine::ALL, cluster::ALL, kubernetes::ALL, authorities::ALL, patches::ALL],
+    &[
+        machine::ALL,
+        cluster::ALL,
+        kubernetes::ALL,
+        authorities::ALL,
+        os::ALL,
+        patches::ALL,
+        patches::BY_MACHINE,
+    ],
 );
 
 /// The configuration that all nodes of a cluster agree on.
 pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
     "the cluster's configuration",
-    &[settings::ALL, kubernetes_settings::ALL, patches::ALL, patches::BY_LABEL],
+    &[settings::ALL, kubernetes_settings::ALL, os::ALL, patches::ALL, patches::BY_LABEL],
 );

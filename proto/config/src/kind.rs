@@ -53,7 +53,7 @@ pub(super) enum Form {
 }
 
 impl<T> Kind<T> {
-    const fn text(
+    pub(super) const fn text(
         names: [&'static str; 2],
         pattern: &'static str,
         parse: fn(&str) -> Result<T, String>,
@@ -61,15 +61,21 @@ impl<T> Kind<T> {
         Self { names, form: Form::Text { pattern }, parse }
     }
 
-    const fn scalar(names: [&'static str; 2], parse: fn(&str) -> Result<T, String>) -> Self {
+    pub(super) const fn scalar(
+        names: [&'static str; 2],
+        parse: fn(&str) -> Result<T, String>,
+    ) -> Self {
         Self { names, form: Form::Scalar, parse }
     }
 
-    const fn word(words: &'static [&'static str], parse: fn(&str) -> Result<T, String>) -> Self {
+    pub(super) const fn word(
+        words: &'static [&'static str],
+        parse: fn(&str) -> Result<T, String>,
+    ) -> Self {
         Self { names: ["word", "words"], form: Form::Word(words), parse }
     }
 
-    const fn integer(
+    pub(super) const fn integer(
         name: &'static str,
         (min, max): (u64, u64),
         except: &'static [u64],

@@ -19,6 +19,7 @@ mod field;
 mod fields;
 #[cfg(test)]
 mod fuzz;
+mod host_config;
 mod json_schema;
 mod kind;
 mod kubernetes;
@@ -26,6 +27,7 @@ mod leaf;
 mod limits;
 mod manifest_objects;
 mod manifests;
+mod os;
 mod patches;
 mod pattern;
 mod problem;
@@ -41,6 +43,7 @@ mod template;
 mod tests;
 mod tree;
 mod value;
+mod workers;
 mod write;
 
 pub use check::managed_elsewhere;
@@ -61,6 +64,10 @@ pub use kubernetes::{KubernetesConfig, KubernetesSettings, is_kubernetes_label};
 pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
 pub use manifest_objects::split_manifest;
 pub use manifests::{Manifest, ManifestSource};
+pub use os::{
+    Addressing, BondConfig, BridgeConfig, DataDisk, DataPartition, DeviceSelector, DiskSelector,
+    HostConfig, InstallConfig, InterfaceConfig, KernelModule, MACHINE, RouteConfig, VlanConfig,
+};
 pub use problem::{ConfigError, ConfigProblem};
 pub use redact::redact;
 pub use registries::ANY_REGISTRY;
@@ -70,6 +77,7 @@ pub use snapshots::SnapshotSchedule;
 pub use template::ConfigTemplate;
 pub use tree::invisible_cause;
 pub use value::BUNDLED;
+pub use workers::for_workers;
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

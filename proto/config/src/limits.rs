@@ -76,3 +76,6 @@ pub(super) const MAX_FLAG_NAME: usize = 100;
 
 /// Bytes of a flag's value. Any path fits, and [`MAX_FLAGS`] of them fit into a command line.
 pub(super) const MAX_FLAG_VALUE: usize = 4096;
+
+/// Items of the other lists of the machine's settings, such as the routes of an interface.
+pub(super) const MAX_HOST_ITEMS: usize = 64;

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::field::Patchability;
-use super::fields::patches::{MATCH_LABELS, MATCH_NAME, MATCH_ROLE, PATCH, PATCHES};
+use super::fields::patches::{
+    MATCH_LABELS, MATCH_MAC, MATCH_NAME, MATCH_ROLE, MATCH_UUID, PATCH, PATCHES,
+};
+use super::host_config::check_interfaces;
 use super::pattern::Pattern;
 use super::problem::Problems;
 use super::rules;
@@ -23,6 +26,8 @@ pub(super) struct Patches {
     by_name: BTreeMap<NodeName, Vec<usize>>,
     /// Indexes of the patches with a wildcard, or for every name.
     by_pattern: Vec<usize>,
+    /// MAC addresses and UUID of the machine that reads the document.
+    pub(super) machine: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -33,6 +38,8 @@ pub(super) struct Patch {
     pub(super) role: Option<Role>,
     /// Labels that a node must have; empty for any.
     pub(super) labels: BTreeMap<String, String>,
+    /// MAC addresses and UUIDs, of which a machine must have one; empty for any.
+    pub(super) machines: Vec<String>,
     pub(super) change: YamlNode,
 }
 
@@ -56,11 +63,13 @@ impl Patches {
             let has_role = is_set(MATCH_ROLE.entry().local_path());
             let has_name = is_set(MATCH_NAME.entry().local_path());
             let labels = MATCH_LABELS.find(item).unwrap_or_default();
-            if !has_role && !has_name && labels.is_empty() {
+            let hardware = [&MATCH_MAC, &MATCH_UUID];
+            let has_machine = hardware.iter().any(|field| is_set(field.entry().local_path()));
+            if !has_role && !has_name && !has_machine && labels.is_empty() {
                 let known = if schema.has(MATCH_LABELS.path()) {
                     "`name`, `role` or `labels`"
                 } else {
-                    "`name` or `role`"
+                    "`name`, `role`, `mac` or `uuid`"
                 };
                 let message = format!("needs {known} to select nodes");
                 problems.add(item.line, &format!("{path}.match"), message);
@@ -70,6 +79,7 @@ impl Patches {
                 let message = match entry.patchable() {
                     Patchability::ByName(message) if has_role => message,
                     Patchability::NotByLabel(message) if !labels.is_empty() => message,
+                    Patchability::ByMachine(message) if has_name || has_role => message,
                     _ => continue,
                 };
                 if let Some(node) = change.at(entry.path()) {
@@ -79,9 +89,11 @@ impl Patches {
             let below = format!("{path}.patch");
             rules::missing_in_items(schema, change, "", &below, problems);
             rules::files(change, &below, problems);
+            check_interfaces(change, &below, problems);
             let names = has_name.then(|| MATCH_NAME.find(item).unwrap_or_default());
             let role = MATCH_ROLE.find(item).flatten();
-            found.add(names, role, labels, change.clone());
+            let machines = hardware.iter().filter_map(|field| field.find(item)).flatten();
+            found.add(names, role, labels, change.clone()).machines = machines.collect();
         }
         found
     }
@@ -93,7 +105,7 @@ impl Patches {
         role: Option<Role>,
         labels: BTreeMap<String, String>,
         change: YamlNode,
-    ) {
+    ) -> &mut Patch {
         let index = self.all.len();
         let is_for_every_name = names.is_none();
         let mut patterns = Vec::new();
@@ -106,7 +118,9 @@ impl Patches {
         if is_for_every_name || !patterns.is_empty() {
             self.by_pattern.push(index);
         }
-        self.all.push(Patch { patterns, is_for_every_name, role, labels, change });
+        let machines = Vec::new();
+        self.all.push(Patch { patterns, is_for_every_name, role, labels, machines, change });
+        &mut self.all[index]
     }
 
     /// The names and patterns of the patches that change the field at this path, as written.
@@ -144,7 +158,14 @@ impl Patches {
         };
         let matched = self.by_pattern.iter().copied().filter(matching);
         let selected: BTreeSet<usize> = listed.chain(matched).collect();
-        selected.into_iter().map(|index| &self.all[index])
+        selected
+            .into_iter()
+            .map(|index| &self.all[index])
+            .filter(|patch| self.is_for_this_machine(patch))
+    }
+
+    pub(super) fn is_for_this_machine(&self, patch: &Patch) -> bool {
+        patch.machines.is_empty() || patch.machines.iter().any(|id| self.machine.contains(id))
     }
 }
 

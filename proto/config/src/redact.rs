@@ -5,6 +5,7 @@ use muster_types::ConfigFiles;
 use super::cluster_config::NodeSettings;
 use super::fields::CLUSTER_CONFIG;
 use super::fields::kubernetes_settings::INLINE_CONTENTS;
+use super::fields::os::ENV;
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};
 use super::manifests::ManifestSource;
 use super::problem::Problems;
@@ -47,6 +48,11 @@ fn strip(node: &mut YamlNode, known: &Map) {
                 let secrets = values.iter_mut().filter(|value| is_secret(&value.key));
                 secrets.for_each(|value| value.node = redacted());
             }
+            (Some(Shape::Value(entry)), Value::Map(values)) if entry.path() == ENV.path() => {
+                for value in values {
+                    value.node = redacted();
+                }
+            }
             (Some(Shape::Value(entry)), _)
                 if ![FILE_CONTENT.path(), INLINE_CONTENTS.path()].contains(&entry.path()) => {}
             _ => pair.node = redacted(),
@@ -64,6 +70,9 @@ impl NodeSettings {
     #[must_use]
     pub fn redacted(mut self) -> Self {
         self.files.values_mut().for_each(|file| REDACTED.clone_into(&mut file.content));
+        for value in self.host.env.iter_mut().flat_map(|env| env.values_mut()) {
+            REDACTED.clone_into(value);
+        }
         let secrets = self.sysctls.iter_mut().filter(|(parameter, _)| is_secret(parameter));
         secrets.for_each(|(_, value)| REDACTED.clone_into(value));
         for manifest in &mut self.kubernetes.manifests {

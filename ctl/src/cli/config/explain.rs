@@ -115,6 +115,7 @@ const fn patch(patchable: Patchability) -> &'static str {
         Patchability::Always => "yes",
         Patchability::ByName(_) => "by name only",
         Patchability::NotByLabel(_) => "by name or role",
+        Patchability::ByMachine(_) => "by MAC address or UUID only",
         Patchability::Never(_) => "no",
     }
 }

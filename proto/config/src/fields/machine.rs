@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use super::super::field::Patchability::{Always, ByName, Never};
+use super::super::field::Patchability::{Always, ByMachine, ByName};
 use super::super::field::RestartTarget::{Etcd, Musterd};
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
 use super::super::limits::{MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_STATIC_PEERS, MAX_SUBNETS};
@@ -29,10 +29,11 @@ table! {
 
     HOSTNAME: Option<NodeName> =
         Field::optional("machine.network.hostname", &kind::NODE_NAME, "any")
-        .patchable(Never("patches are selected by the host name and cannot change it"))
+        .patchable(ByMachine("only a patch that selects by `mac` or `uuid` alone can name a node"))
         .disturbs(ChangeImpact::BirthOnly)
         .doc("Name that the node must have, in a file for one node.")
-        .note("Without it the node is named by `--name`, or else by the system's host name.");
+        .note("Without it the node is named by `--name`, or else by the system's host name. Muster OS takes that from \
+               DHCP, or derives it from the hardware.");
 
     ADDRESSES: Vec<IpAddr> =
         Field::list("machine.network.addresses", &kind::ADDRESS, MAX_ADDRESSES, "detected")

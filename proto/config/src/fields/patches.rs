@@ -7,6 +7,7 @@ use super::super::field::{
 };
 use super::super::kind;
 use super::super::limits::{MAX_LABELS, MAX_PATCHES};
+use super::super::os::kinds;
 use super::super::pattern::Pattern;
 use super::table;
 use muster_types::Role;
@@ -49,4 +50,26 @@ pub(in super::super) static MATCH_LABELS: Field<BTreeMap<String, String>> =
         .patchable(NO_PATCH_IN_PATCH)
         .disturbs(ChangeImpact::Nothing)
         .doc("Labels that the nodes must have, all of them.")
+        .declared();
+
+/// Selection by hardware, which only `node.yaml` has: a member is known by its name.
+pub(super) static BY_MACHINE: &[&FieldDefinition] = &[MATCH_MAC.entry(), MATCH_UUID.entry()];
+
+pub(in super::super) static MATCH_MAC: Field<Vec<String>> =
+    Field::list("patches[].match.mac", &kinds::MAC, MAX_PATCHES, "every machine")
+        .or_one()
+        .reject_empty("is empty and selects no machine")
+        .patchable(NO_PATCH_IN_PATCH)
+        .disturbs(ChangeImpact::Nothing)
+        .doc("Permanent MAC addresses, of which the machine has one.")
+        .declared();
+
+pub(in super::super) static MATCH_UUID: Field<Vec<String>> =
+    Field::list("patches[].match.uuid", &kinds::UUID, MAX_PATCHES, "every machine")
+        .or_one()
+        .reject_empty("is empty and selects no machine")
+        .patchable(NO_PATCH_IN_PATCH)
+        .disturbs(ChangeImpact::Nothing)
+        .doc("SMBIOS UUIDs, of which the machine has one.")
+        .note("With `mac` too, either selects the machine.")
         .declared();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::super::field::Patchability::{Always, NotByLabel};
 use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList};
 use super::super::kind;
-use super::super::limits::{MAX_FILES, MAX_INTERFACES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
+use super::super::limits::{MAX_FILES, MAX_LABELS, MAX_RELEASE_KEYS, MAX_SYSCTLS};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 use muster_types::FeatureLevel;
@@ -50,26 +50,6 @@ table! {
         .patchable(Always)
         .disturbs(ChangeImpact::Live)
         .doc("Permissions in octal. The owner is root.");
-
-    INSTALL_DISK: Option<PathBuf> = Field::optional("machine.install.disk", &kind::DISK, "none")
-        .level(FeatureLevel(3))
-        .patchable(Always)
-        .disturbs(ChangeImpact::Nothing)
-        .doc("Disk that the machine must have. Managed by the host: the node only checks it.")
-        .example("/dev/sda");
-
-    INTERFACES: MappingList = Field::items("machine.network.interfaces", MAX_INTERFACES)
-        .level(FeatureLevel(3))
-        .patchable(Always)
-        .disturbs(ChangeImpact::Nothing)
-        .doc("Links that the machine must have. Managed by the host: the node only checks them.")
-        .example("[{interface: eth0}]");
-
-    INTERFACE_NAME: String = Field::required("machine.network.interfaces[].interface", &kind::LINK)
-        .level(FeatureLevel(3))
-        .patchable(Always)
-        .disturbs(ChangeImpact::Nothing)
-        .doc("Name of the link.");
 
     SNAPSHOT_INTERVAL: Option<Duration> =
         Field::with_default("cluster.etcd.snapshots.interval", &kind::INTERVAL, "6h")

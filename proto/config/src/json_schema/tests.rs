@@ -108,11 +108,7 @@ fn invalid_documents_are_rejected_at_the_place_of_the_problem() {
         ("name: worker-*", "name: worker-*\n      label: x", "/patches/0/match"),
         ("name: worker-*", "name: Worker", "/patches/0/match/name"),
         ("        type: worker", "        type: wrker", "/patches/0/patch/machine/type"),
-        (
-            "        type: worker",
-            "        network: {hostname: x}",
-            "/patches/0/patch/machine/network",
-        ),
+        ("        type: worker", "        network: {name: x}", "/patches/0/patch/machine/network"),
         ("      machine:\n        type: worker", "      cluster: {expect: 5}", "/patches/0/patch"),
     ] {
         let text = template_with(from, to);

@@ -1,0 +1,167 @@
+//! The settings of the machine itself: network, time, kernel and disks. Muster OS applies them; on another system the
+//! host manages them.
+
+pub(crate) mod kinds;
+mod selectors;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use muster_types::Subnet;
+use serde::{Deserialize, Serialize};
+
+pub use self::selectors::{DeviceSelector, DiskSelector};
+
+/// Name of what restarts for a change that needs a reboot, next to the names of units.
+pub const MACHINE: &str = "machine";
+
+/// The settings of a running machine. `None`: the document does not have the field.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HostConfig {
+    pub interfaces: Option<Vec<InterfaceConfig>>,
+    pub nameservers: Option<Vec<IpAddr>>,
+    pub search_domains: Option<Vec<String>>,
+    pub time_servers: Option<Vec<String>>,
+    pub env: Option<BTreeMap<String, String>>,
+    pub modules: Option<Vec<KernelModule>>,
+    pub kernel_args: Option<Vec<String>>,
+    pub disks: Option<Vec<DataDisk>>,
+}
+
+/// An item of `machine.network.interfaces`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct InterfaceConfig {
+    pub interface: Option<String>,
+    pub device_selector: DeviceSelector,
+    #[serde(flatten)]
+    pub addressing: Addressing,
+    pub vlans: Vec<VlanConfig>,
+    pub bond: Option<BondConfig>,
+    pub bridge: Option<BridgeConfig>,
+}
+
+/// What an interface and a VLAN have in common.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Addressing {
+    pub dhcp: Option<bool>,
+    /// With their prefix lengths.
+    pub addresses: Vec<String>,
+    pub routes: Vec<RouteConfig>,
+    pub mtu: Option<u32>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteConfig {
+    pub network: Option<Subnet>,
+    pub gateway: Option<IpAddr>,
+    pub metric: Option<u32>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct VlanConfig {
+    pub vlan_id: u32,
+    #[serde(flatten)]
+    pub addressing: Addressing,
+}
+
+/// Times are in milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BondConfig {
+    pub interfaces: Vec<String>,
+    pub mode: String,
+    pub lacp_rate: Option<String>,
+    pub xmit_hash_policy: Option<String>,
+    pub miimon: u32,
+    pub updelay: Option<u32>,
+    pub downdelay: Option<u32>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BridgeConfig {
+    pub interfaces: Vec<String>,
+    pub stp: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KernelModule {
+    pub name: String,
+    pub parameters: Vec<String>,
+}
+
+/// An item of `machine.disks`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataDisk {
+    pub device: PathBuf,
+    pub partitions: Vec<DataPartition>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataPartition {
+    pub mountpoint: PathBuf,
+    /// In bytes; `None` for the rest of the disk.
+    pub size: Option<u64>,
+}
+
+/// `machine.install`, apart from the kernel's arguments.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct InstallConfig {
+    pub disk: Option<PathBuf>,
+    pub selector: DiskSelector,
+    pub image: Option<String>,
+    pub wipe: bool,
+}
+
+impl InterfaceConfig {
+    /// Returns the members of its bond, or the ports of its bridge.
+    pub fn members(&self) -> &[String] {
+        let bond = self.bond.as_ref().map(|bond| &bond.interfaces);
+        bond.or(self.bridge.as_ref().map(|bridge| &bridge.interfaces)).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl HostConfig {
+    /// Returns these settings, with each field that `over` has replaced as a whole.
+    #[must_use]
+    pub fn with(self, over: Self) -> Self {
+        Self {
+            interfaces: over.interfaces.or(self.interfaces),
+            nameservers: over.nameservers.or(self.nameservers),
+            search_domains: over.search_domains.or(self.search_domains),
+            time_servers: over.time_servers.or(self.time_servers),
+            env: over.env.or(self.env),
+            modules: over.modules.or(self.modules),
+            kernel_args: over.kernel_args.or(self.kernel_args),
+            disks: over.disks.or(self.disks),
+        }
+    }
+
+    /// Returns only the settings that take effect at a boot. An empty one counts as absent.
+    #[must_use]
+    pub fn at_boot(&self) -> Self {
+        Self {
+            env: self.env.clone().filter(|all| !all.is_empty()),
+            modules: self.modules.clone().filter(|all| !all.is_empty()),
+            kernel_args: self.kernel_args.clone().filter(|all| !all.is_empty()),
+            disks: self.disks.clone().filter(|all| !all.is_empty()),
+            ..Self::default()
+        }
+    }
+}
+
+/// Omits the values: a proxy's URL may have a password.
+impl std::fmt::Debug for HostConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HostConfig").field("interfaces", &self.interfaces).finish_non_exhaustive()
+    }
+}
