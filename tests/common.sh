@@ -82,6 +82,8 @@ prepare_lab() {
 
 prepare_shells() { deploy/prerequisites.sh zsh fish; }
 
+prepare_monitoring() { deploy/prerequisites.sh prometheus rsyslog; }
+
 prepare_scanners() { deploy/prerequisites.sh nmap ngtcp2-client; }
 
 prepare_newer_etcd() { deploy/components.sh target/etcd-3.5 --only etcd,etcdutl,etcdctl; }

@@ -17,6 +17,7 @@ pub mod first_seconds;
 pub mod lab;
 pub mod loopback;
 pub mod machines;
+pub mod metrics;
 pub mod operator;
 pub mod outages;
 pub mod paused_etcd;

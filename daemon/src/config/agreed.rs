@@ -35,6 +35,7 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
         devices: _,
         snapshots: _,
         host: _,
+        telemetry: _,
     } = settings;
     let parameters = sysctls.into_iter().map(|(path, value)| {
         (ManagedResource::KernelParameter(path), ResourceContent::of_kernel_parameter(&value))
@@ -68,7 +69,9 @@ pub fn ineffective(
     let paths = settings.kubernetes.values().into_keys().filter(|path| {
         !has_kubernetes && (role == Role::ControlPlane || path.starts_with("machine."))
     });
-    paths.map(|path| (path, "has no effect: this node runs no Kubernetes".to_owned())).collect()
+    let reasons =
+        paths.map(|path| (path, "has no effect: this node runs no Kubernetes".to_owned()));
+    reasons.chain(settings.telemetry.ineffective()).collect()
 }
 
 /// Returns the devices that this machine lacks, each with a message. May block.

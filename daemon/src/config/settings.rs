@@ -135,8 +135,11 @@ impl SettingsController {
         else {
             return;
         };
+        let settings = config.settings(&self.name, self.role);
+        (status.snapshots, status.telemetry) =
+            (settings.snapshots, settings.telemetry.clone().into());
         // Readers see the digest, and could guess a short secret by it.
-        let settings = config.settings(&self.name, self.role).redacted();
+        let settings = settings.redacted();
         let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());
         status.digest = HEXLOWER.encode(&sum.as_ref()[..6]);
         status.ineffective = agreed::ineffective(&settings, self.role, self.has_kubernetes);

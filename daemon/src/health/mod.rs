@@ -6,6 +6,7 @@ pub(crate) mod conditions;
 mod etcd;
 mod finding;
 pub(crate) mod inputs;
+pub(crate) mod local_inputs;
 pub mod node_status;
 pub(crate) mod port_probes;
 mod rollouts;

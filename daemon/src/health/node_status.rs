@@ -103,7 +103,8 @@ impl NodeStatusProvider {
         ReadinessInputs { role: self.role, node, has_certificate, raft }
     }
 
-    fn reply(&self) -> wire::NodeStatusReply {
+    /// Returns the status as it is in memory. Makes no call.
+    pub(crate) fn reply(&self) -> wire::NodeStatusReply {
         let inputs = self.readiness_inputs();
         let waiting_for = waiting_for(&inputs);
         let now = Instant::now().into_std();
@@ -119,6 +120,7 @@ impl NodeStatusProvider {
             group,
             snapshots,
             etcd_rejection,
+            telemetry,
             ..
         } = inputs.node;
         config.problems.extend(kubernetes.manifests);
@@ -156,6 +158,8 @@ impl NodeStatusProvider {
             releases: releases.into_iter().map(release_message).collect(),
             snapshots: snapshots.map(snapshots_message),
             etcd_rejection: etcd_rejection.unwrap_or_default(),
+            log_destinations: telemetry.log_destination_messages(),
+            metrics_listener: telemetry.metrics_listener,
         }
     }
 

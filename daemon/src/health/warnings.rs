@@ -242,6 +242,22 @@ pub(super) fn failed_snapshot(node: &wire::NodeStatusReply) -> Option<String> {
     (!problem.is_empty()).then(|| format!("{}: {problem}", node.name))
 }
 
+/// Checks the addresses for metrics or for logs, if a node has any.
+pub(super) fn failing_endpoints(
+    inputs: &HealthInputs,
+    endpoints: fn(&wire::NodeStatusReply) -> &[wire::TelemetryEndpoint],
+) -> RuleOutcome {
+    if inputs.answering().all(|node| endpoints(node).is_empty()) {
+        return RuleOutcome::Omitted;
+    }
+    inputs.each_node(|node| {
+        let failing = endpoints(node).iter().filter(|endpoint| !endpoint.problem.is_empty());
+        let texts: Vec<_> =
+            failing.map(|one| format!("{}: {}", one.address, one.problem)).collect();
+        (!texts.is_empty()).then(|| format!("{}: {}", node.name, sanitize(&texts.join(", "))))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use muster_state::fixtures::TestReplica;

@@ -222,6 +222,7 @@ impl KubernetesController {
         let (sender, specs) = watch::channel(Arc::new(spec));
         let (balancer, trust) =
             (ApiServerBalancer::new(&specs), self.node_calls.status.trust.clone());
+        self.status.set_balancer(balancer.clone());
         tasks.spawn("api-endpoint", balancer.clone().serve(listener));
         let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
         tasks.spawn("api-servers", follow);

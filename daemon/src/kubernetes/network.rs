@@ -164,6 +164,7 @@ pub(super) async fn serve_dns(specs: SpecReceiver, cluster: ClusterId, status: S
 async fn serve_and_report(server: DnsServer, status: &StatusWriter) {
     let condition = "DNS for pods to read the services from the API";
     status.set_kubernetes_waiting(BuiltinKubernetesService::DnsZone, Some(condition));
+    status.set_dns_counters(server.counters());
     let synced = server.first_sync();
     let report = async {
         synced.await;

@@ -102,6 +102,11 @@ impl ProcessLog {
         &self.0.config.path
     }
 
+    /// Returns the number of lines that were written since this handle was created.
+    pub fn lines_written(&self) -> u64 {
+        self.files().lines
+    }
+
     /// Opens the current file for appending; creates it if it is missing. There is one writer at a time.
     /// Blocks on the disk.
     pub fn writer(&self) -> io::Result<LogWriter> {

@@ -24,6 +24,7 @@ use super::patches::Patches;
 use super::problem::{ConfigError, Problems};
 use super::rules;
 use super::snapshots::SnapshotSchedule;
+use super::telemetry::{self, TelemetrySettings};
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
 use muster_types::kubernetes::ClusterNetwork;
@@ -50,6 +51,7 @@ pub struct NodeSettings {
     pub snapshots: SnapshotSchedule,
     /// Settings that Muster OS applies.
     pub host: HostConfig,
+    pub telemetry: TelemetrySettings,
 }
 
 /// Devices that the host manages, and that the machine must have.
@@ -148,6 +150,7 @@ impl ClusterConfig {
         NodeSettings {
             releases: self.releases(),
             snapshots: self.snapshots(),
+            telemetry: TelemetrySettings::read(&tree),
             devices: RequiredDevices { disk: INSTALL_DISK.find(&tree).flatten(), links },
             kubernetes: KubernetesSettings::read(&tree),
             sysctls: SYSCTLS.find(&tree).unwrap_or_default(),
@@ -265,6 +268,7 @@ impl NodeSettings {
             .chain(files)
             .chain(releases)
             .chain(self.snapshots.values())
+            .chain(self.telemetry.values())
             .chain(self.kubernetes.values())
             .collect()
     }
@@ -312,6 +316,7 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
     rules::missing_in_items(&CLUSTER_CONFIG, &root, "", "", problems);
     rules::files(&root, "", problems);
     check_interfaces(&root, "", problems);
+    telemetry::check_destinations(&root, "", problems);
     check_bind_addresses(&root, problems);
     manifests::check_names(&root, problems);
     root.remove(PATCHES.path());

@@ -15,6 +15,7 @@ pub(super) mod machine;
 pub(super) mod os;
 pub(super) mod patches;
 pub(super) mod settings;
+pub(super) mod telemetry;
 
 use super::schema::ConfigSchema;
 
@@ -45,5 +46,12 @@ pub static NODE_FILE: ConfigSchema = ConfigSchema::new(
 /// The configuration that all nodes of a cluster agree on.
 pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
     "the cluster's configuration",
-    &[settings::ALL, kubernetes_settings::ALL, os::ALL, patches::ALL, patches::BY_LABEL],
+    &[
+        settings::ALL,
+        kubernetes_settings::ALL,
+        os::ALL,
+        telemetry::ALL,
+        patches::ALL,
+        patches::BY_LABEL,
+    ],
 );

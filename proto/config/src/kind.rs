@@ -13,6 +13,7 @@ use super::leaf::Leaf;
 use super::limits::{MAX_FOUNDERS, MAX_RELEASE_KEYS, MAX_SNAPSHOTS};
 use super::pattern::Pattern;
 use super::registries;
+use super::telemetry_values::{self, LogEndpoint, LogLineFormat, MetricsAddress};
 use super::value::{self, HostPort};
 use muster_types::{
     ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet,
@@ -275,6 +276,24 @@ pub(super) static FLAG: Kind<String> =
     Kind::text(["flag", "flags"], "^[a-z][a-z0-9-]{0,99}$", value::flag);
 
 pub(super) static FLAG_VALUE: Kind<String> = Kind::scalar(["value", "values"], value::flag_value);
+
+pub(super) static METRICS_ADDRESS: Kind<MetricsAddress> =
+    Kind::scalar(["`PORT`, `:PORT` or `IP:PORT`", "addresses"], MetricsAddress::parse);
+
+pub(super) static LOG_ENDPOINT: Kind<LogEndpoint> = Kind::text(
+    ["`tcp://HOST:PORT` or `udp://HOST:PORT`", "URLs"],
+    "^(tcp|udp)://",
+    LogEndpoint::parse,
+);
+
+pub(super) static LOG_FORMAT: Kind<LogLineFormat> =
+    Kind::word(LogLineFormat::WORDS, LogLineFormat::parse);
+
+pub(super) static LOG_TAG: Kind<String> =
+    Kind::text(["name", "names"], "^[A-Za-z0-9._/@:-]{1,128}$", telemetry_values::tag_name);
+
+pub(super) static LOG_TAG_VALUE: Kind<String> =
+    Kind::scalar(["value", "values"], |text| value::flag_value(&value::file_content(text)?));
 
 /// `musterd` reads it. A key may be given where a certificate belongs, so neither is repeated.
 pub(super) static PEM: Kind<SecretText> = Kind {

@@ -38,6 +38,8 @@ mod schema;
 mod secret;
 mod shape;
 mod snapshots;
+mod telemetry;
+mod telemetry_values;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -74,6 +76,8 @@ pub use registries::ANY_REGISTRY;
 pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;
+pub use telemetry::{LogEncoding, TelemetrySettings};
+pub use telemetry_values::{LogEndpoint, LogLineFormat, LogTransport, MetricsAddress};
 pub use template::ConfigTemplate;
 pub use tree::invisible_cause;
 pub use value::BUNDLED;

@@ -56,6 +56,15 @@ pub(super) const MAX_MANIFEST_OBJECTS: usize = 1024;
 /// Seconds between two snapshots of a node: from the few that a test can wait, to 30 days.
 pub(super) const SNAPSHOT_INTERVALS: std::ops::RangeInclusive<u64> = 5..=30 * 86_400;
 
+/// Most log destinations. Each has a queue in the node's memory.
+pub(super) const MAX_LOG_DESTINATIONS: usize = 8;
+
+/// Most tags of a log destination. Every line has them all.
+pub(super) const MAX_LOG_TAGS: usize = 32;
+
+/// Bytes of a tag's name. The key of a usual label fits.
+pub(super) const MAX_LOG_TAG_NAME: usize = 128;
+
 /// Most snapshots that a node keeps. Its status lists them all.
 pub(super) const MAX_SNAPSHOTS: u8 = 100;
 

@@ -11,6 +11,7 @@ use super::pattern::Pattern;
 use super::problem::Problems;
 use super::rules;
 use super::schema::ConfigSchema;
+use super::telemetry;
 use super::tree::YamlNode;
 use muster_types::{NodeName, Role};
 
@@ -90,6 +91,7 @@ impl Patches {
             rules::missing_in_items(schema, change, "", &below, problems);
             rules::files(change, &below, problems);
             check_interfaces(change, &below, problems);
+            telemetry::check_destinations(change, &below, problems);
             let names = has_name.then(|| MATCH_NAME.find(item).unwrap_or_default());
             let role = MATCH_ROLE.find(item).flatten();
             let machines = hardware.iter().filter_map(|field| field.find(item)).flatten();

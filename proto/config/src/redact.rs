@@ -7,6 +7,7 @@ use super::fields::CLUSTER_CONFIG;
 use super::fields::kubernetes_settings::INLINE_CONTENTS;
 use super::fields::os::ENV;
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};
+use super::fields::telemetry::LOG_TAGS;
 use super::manifests::ManifestSource;
 use super::problem::Problems;
 use super::shape::{Map, Shape};
@@ -15,7 +16,7 @@ use super::value::REDACTED;
 use super::write;
 
 /// Returns the files without comments, and without the values that may be secrets: the contents of files
-/// and manifests, the keys among the kernel's parameters, and what this version does not know.
+/// and manifests, the keys among the kernel's parameters, the tags of logs, and what this version does not know.
 pub fn redact(files: &ConfigFiles) -> ConfigFiles {
     let redacted = files.iter().map(|(name, text)| {
         let root = tree::load(text, &mut Problems::default());
@@ -48,7 +49,9 @@ fn strip(node: &mut YamlNode, known: &Map) {
                 let secrets = values.iter_mut().filter(|value| is_secret(&value.key));
                 secrets.for_each(|value| value.node = redacted());
             }
-            (Some(Shape::Value(entry)), Value::Map(values)) if entry.path() == ENV.path() => {
+            (Some(Shape::Value(entry)), Value::Map(values))
+                if [ENV.path(), LOG_TAGS.path()].contains(&entry.path()) =>
+            {
                 for value in values {
                     value.node = redacted();
                 }
@@ -75,6 +78,9 @@ impl NodeSettings {
         }
         let secrets = self.sysctls.iter_mut().filter(|(parameter, _)| is_secret(parameter));
         secrets.for_each(|(_, value)| REDACTED.clone_into(value));
+        for encoding in self.telemetry.log_destinations.values_mut() {
+            encoding.tags.values_mut().for_each(|value| REDACTED.clone_into(value));
+        }
         for manifest in &mut self.kubernetes.manifests {
             if let ManifestSource::Inline(text) = &mut manifest.source {
                 *text = REDACTED.into();

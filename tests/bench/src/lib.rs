@@ -20,6 +20,7 @@ mod idle;
 mod joins;
 mod kubernetes;
 mod members;
+mod metrics;
 mod operators;
 mod rollouts;
 mod scale;
@@ -81,6 +82,7 @@ pub const SECTIONS: &[BenchSection] = &[
         about: "configuration, calls, logs and events",
         run: operators::run,
     },
+    BenchSection { name: "metrics", about: "duration of a scrape", run: metrics::run },
     BenchSection { name: "rollouts", about: "duration, gaps in writes", run: rollouts::run },
     BenchSection {
         name: "spreading",

@@ -13,6 +13,7 @@ mod kubelet_certificate;
 mod lifecycle;
 mod machine;
 mod manifests;
+mod metrics;
 mod one_node;
 mod other_network;
 mod proxy;

@@ -11,7 +11,7 @@ use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, exclusive_scena
 
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
 use super::machine::{minor, pid, shell};
-use super::{debug, images, kubeadm, manifests, proxy, status};
+use super::{debug, images, kubeadm, manifests, metrics, proxy, status};
 
 /// Remaining lifetime of the first certificates in tests/soak.sh. Clients read theirs again every 5 minutes.
 const LAST_SECONDS: u16 = 7 * 60;
@@ -53,6 +53,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
             ))?
             .success()?;
         units_have_no_privileges(&host)?;
+        metrics::of_every_component_are_served_without_a_credential(&cluster, &kubectl)?;
         kubeadm::and_openssl_accept_the_certificates(&host)?;
         secrets_are_protected(&cluster, &kubectl, &host)?;
         manifests::are_applied_once_and_pruned(&cluster, &kubectl)?;

@@ -4,6 +4,8 @@ mod bad_input;
 mod config;
 mod import;
 mod local;
+mod log_destinations;
+mod monitoring;
 mod muster_init;
 mod names;
 mod ports;

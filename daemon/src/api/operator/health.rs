@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use muster_gossip::LivenessState;
 use muster_messages::operator as wire;
 use muster_state::rollout::{Rollout, RolloutObservation};
 use muster_state::{ClusterState, QuorumEvidence, failure_tolerance};
@@ -17,9 +16,8 @@ use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
 use crate::etcd::clients;
-use crate::health::conditions;
 use crate::health::inputs::{HealthInputs, HealthProbes, InputCost};
-use crate::process::clock::cluster_now;
+use crate::health::{conditions, local_inputs};
 use crate::rollout::convergence;
 use crate::rollout::observer::{RolloutObserver, relevant};
 
@@ -85,22 +83,7 @@ impl OperatorContext {
 
     /// Returns the inputs of [`InputCost::Local`].
     pub(crate) fn local_inputs<'a>(&self, state: &'a ClusterState) -> HealthInputs<'a> {
-        let liveness = self.liveness();
-        let down = liveness.iter().filter(|(_, seen)| seen.state == LivenessState::Down);
-        let leaderless = self.group.leader().is_none().then(|| {
-            let seconds = self.group.leaderless_for().as_secs();
-            format!("{} has had no leader for {seconds} s", self.name(&self.group.me()))
-        });
-        let metrics = self.group.metrics();
-        let raft_voters = metrics.borrow().membership_config.membership().voter_ids().collect();
-        HealthInputs {
-            rollout_time: self.group.deadline_time(),
-            leaderless,
-            raft_voters,
-            silent: down.map(|(id, _)| *id).filter(|id| state.member(id).is_some()).collect(),
-            cordoned: self.node_calls.status.status.get(|node| node.kubernetes.cordoned.clone()),
-            ..HealthInputs::new(state, cluster_now(state))
-        }
+        local_inputs::gather(state, &self.group, &self.liveness(), &self.node_calls.status.status)
     }
 
     /// Returns the inputs of [`InputCost::Status`]. Each node has `limit` for its answer.

@@ -15,6 +15,7 @@ use tonic::transport::Server;
 use tracing::error;
 
 use super::access::AccessGuard;
+use super::measured::MeasuredService;
 use super::standard::{old_reflection, reflection, report_health};
 use super::{OperatorContext, OperatorService};
 use crate::api::denials::{self, Denials};
@@ -60,11 +61,13 @@ pub async fn serve(
     let tls = operator_server_config(move || certificate.borrow().clone(), is_operator);
     let (ready, connections) = mpsc::channel(16);
     let deferred = context.deferred_audit.clone();
+    let calls = context.node_calls.api_calls.clone();
     let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();
     let (health, health_service) = tonic_health::server::health_reporter();
+    let service = AccessGuard::new(service, group.clone(), denials.clone());
     let served = server()
-        .add_service(AccessGuard::new(service, group.clone(), denials.clone()))
+        .add_service(MeasuredService { service, calls })
         .add_service(AccessGuard::for_everyone(health_service, group.clone(), denials.clone()))
         .add_service(AccessGuard::for_everyone(reflection(), group.clone(), denials.clone()))
         .add_service(AccessGuard::for_everyone(old_reflection(), group.clone(), denials.clone()))

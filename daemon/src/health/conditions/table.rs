@@ -337,6 +337,22 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: |of| of.with_kubernetes(warnings::cordons(of)),
     },
     Condition {
+        id: "metrics-port",
+        name: "nodes serve their metrics",
+        severity: Warning,
+        cost: Status,
+        next: "netstat --listening -n NODE",
+        rule: |of| warnings::failing_endpoints(of, |node| node.metrics_listener.as_slice()),
+    },
+    Condition {
+        id: "log-destinations",
+        name: "logs reach their destinations",
+        severity: Warning,
+        cost: Status,
+        next: "probe ADDRESS:PORT -n NODE",
+        rule: |of| warnings::failing_endpoints(of, |node| node.log_destinations.as_slice()),
+    },
+    Condition {
         id: "rollout-window",
         name: "no rollout waits for its window",
         severity: Notice,

@@ -1,8 +1,9 @@
 //! The settings of this machine, compared with the configuration.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-use muster_config::RequiredDevices;
+use muster_config::{RequiredDevices, SnapshotSchedule, TelemetrySettings};
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::{ConfigVersion, UnixMillis};
 
@@ -17,6 +18,10 @@ pub struct ConfigStatus {
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     /// The devices that it requires.
     pub devices: RequiredDevices,
+    /// Its schedule of etcd's snapshots.
+    pub snapshots: SnapshotSchedule,
+    /// Its settings for metrics and log destinations.
+    pub telemetry: Arc<TelemetrySettings>,
     /// Reason by the path of each setting that has no effect here.
     pub ineffective: BTreeMap<String, String>,
     /// Reason by the path of each setting that cannot be made. The empty path is for the whole version.

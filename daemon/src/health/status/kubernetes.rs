@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
+use muster_kubernetes::balancer::ApiServerBalancer;
+use muster_kubernetes::dns::DnsCounters;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_types::kubernetes::CommandLineFlags;
@@ -34,6 +36,10 @@ pub struct KubernetesStatus {
     pub specs: Option<SpecReceiver>,
     /// `None` until the units are started.
     pub runtime: Option<Arc<ContainerRuntime>>,
+    /// `None` until the API endpoint serves.
+    pub balancer: Option<ApiServerBalancer>,
+    /// `None` until DNS for pods serves.
+    pub dns: Option<Arc<DnsCounters>>,
     /// The condition that each part waits for. Reads well after "waits for …".
     pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
@@ -55,6 +61,14 @@ impl StatusWriter {
 
     pub fn set_container_runtime(&self, runtime: Arc<ContainerRuntime>) {
         self.node.send_modify(|node| node.kubernetes.runtime = Some(runtime));
+    }
+
+    pub fn set_balancer(&self, balancer: ApiServerBalancer) {
+        self.node.send_modify(|node| node.kubernetes.balancer = Some(balancer));
+    }
+
+    pub fn set_dns_counters(&self, counters: Arc<DnsCounters>) {
+        self.node.send_modify(|node| node.kubernetes.dns = Some(counters));
     }
 
     /// Sets the condition that a part waits for, and logs a new one.

@@ -8,6 +8,7 @@ mod other_clusters;
 pub mod readiness;
 mod releases;
 mod snapshots;
+mod telemetry;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ pub use kubernetes::{BuiltinKubernetesService, DrainBlockers, KubernetesStatus};
 pub use other_clusters::{OtherClusterContact, OtherClusters};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use snapshots::SnapshotStatus;
+pub use telemetry::{LogDestinationStatus, TelemetryStatus};
 pub use units::{PublishedUnit, UnitCertificate, UnitStatusWriter};
 
 use crate::raft::RaftGroup;
@@ -74,6 +76,7 @@ pub struct NodeStatus {
     pub kubernetes: KubernetesStatus,
     /// `None` on a worker.
     pub snapshots: Option<SnapshotStatus>,
+    pub telemetry: TelemetryStatus,
 }
 
 impl NodeStatus {
@@ -140,6 +143,7 @@ impl StatusWriter {
             releases: ReleaseStatuses::new(),
             kubernetes: KubernetesStatus::default(),
             snapshots: None,
+            telemetry: TelemetryStatus::default(),
         };
         Self { node: watch::Sender::new(node), addresses: watch::Sender::new(addresses) }
     }
@@ -308,6 +312,14 @@ impl StatusReader {
     /// Waits for a change of any part. Cancel-safe.
     pub async fn changed(&mut self) -> Result<(), RecvError> {
         self.node.changed().await
+    }
+
+    /// Waits until the status satisfies `holds`; for ever if it has ended. Cancel-safe.
+    pub async fn wait_until(&mut self, holds: impl FnMut(&NodeStatus) -> bool) {
+        let has_ended = self.node.wait_for(holds).await.is_err();
+        if has_ended {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Waits until this node is known to be removed. Returns false if its status has ended.

@@ -35,6 +35,7 @@ pub use reply::ReplyStream;
 
 use crate::health::node_status::NodeStatusProvider;
 use crate::machine::unit_orders::UnitOrders;
+use crate::metrics::api_calls::ApiCallMetrics;
 use crate::releases::NodeReleases;
 use crate::rollout::call_flag::CallFlag;
 use crate::rollout::disruptions::DisruptionExecutor;
@@ -52,6 +53,8 @@ pub struct NodeCalls {
     pub disruptions: DisruptionExecutor,
     /// Releases on this node's disk.
     pub releases: NodeReleases,
+    /// The calls that this node's operator API has answered.
+    pub(crate) api_calls: ApiCallMetrics,
     /// Logs by the name of their unit.
     logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
     /// Permits of open streams.
@@ -77,6 +80,7 @@ impl NodeCalls {
             orders: UnitOrders::default(),
             call_flag: CallFlag::default(),
             disruptions,
+            api_calls: ApiCallMetrics::default(),
             logs: Mutex::new(BTreeMap::from([(units::MUSTERD, log)])),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             probes: ProbeLimiter::default(),
@@ -86,6 +90,11 @@ impl NodeCalls {
     /// Adds the log of a unit.
     pub fn add_log(&self, unit: UnitName, log: ProcessLog) {
         self.lock_logs().insert(unit.as_str(), log);
+    }
+
+    /// Returns the logs by the name of their unit.
+    pub(crate) fn unit_logs(&self) -> BTreeMap<&'static str, ProcessLog> {
+        self.lock_logs().clone()
     }
 
     /// A panic leaves the map as it is: each change is one step.

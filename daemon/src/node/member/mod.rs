@@ -32,15 +32,17 @@ use crate::health::status::{
 };
 use crate::kubernetes::KubernetesController;
 use crate::kubernetes::warm_up::WarmUp;
+use crate::log_forwarding::LogForwarder;
 use crate::machine::calls::NodeCalls;
 use crate::membership::check::MembershipCheck;
 use crate::membership::file::NodeMembership;
 use crate::membership::founding::FoundingInputs;
 use crate::membership::instance;
+use crate::metrics::server::MetricsServer;
 use crate::pki::trust_store::TrustStore;
 use crate::process::allocator;
 use crate::process::fatal::FatalError;
-use crate::process::tasks::CriticalTasks;
+use crate::process::tasks::{CriticalTasks, keep_running};
 use crate::raft;
 use crate::releases::controller::ReleaseController;
 use crate::rollout::fleet_lock::FleetLock;
@@ -261,6 +263,7 @@ impl MemberRuntime {
         let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
         member_tasks.tasks.spawn("instance", shown);
         self.configure_machine(&mut member_tasks);
+        self.export_telemetry(&mut member_tasks, &gossip);
         self.trim_heap(&mut member_tasks);
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
@@ -302,6 +305,16 @@ impl MemberRuntime {
             status: self.status.clone(),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
+    }
+
+    /// Starts the tasks that serve metrics and send logs. Neither can stop the node.
+    fn export_telemetry(&self, member_tasks: &mut MemberTasks, gossip: &muster_gossip::Gossip) {
+        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let (node_calls, status) = (Arc::clone(&self.node_calls), self.status.clone());
+        let server = Arc::new(MetricsServer::new(&node_calls, gossip.liveness(), status.clone()));
+        tasks.spawn("metrics", keep_running(move || Arc::clone(&server).run(), stop.clone()));
+        let forwarder = LogForwarder { node_calls, status };
+        tasks.spawn("log-forwarding", keep_running(move || forwarder.clone().run(), stop.clone()));
     }
 
     /// Starts the task that returns free memory to the kernel.

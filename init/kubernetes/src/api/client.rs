@@ -110,6 +110,11 @@ impl KubernetesApiClient {
         answer.map_err(|_| ApiError::no_answer(format!("no answer within {limit:?}")))?.map(drop)
     }
 
+    /// Reads the server's metrics, in the text format of Prometheus.
+    pub(crate) async fn metrics(&mut self) -> Result<Bytes, ApiError> {
+        self.call("/metrics", None).await
+    }
+
     /// Reads an object.
     pub async fn get(&mut self, path: &str) -> Result<Value, ApiError> {
         serde_json::from_slice(&self.call(path, None).await?).map_err(ApiError::no_answer)

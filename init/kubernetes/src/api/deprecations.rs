@@ -10,7 +10,7 @@ pub async fn removed_apis(
     client: &mut KubernetesApiClient,
     minor: u32,
 ) -> Result<BTreeSet<String>, ApiError> {
-    Ok(removed(&String::from_utf8_lossy(&client.call("/metrics", None).await?), minor))
+    Ok(removed(&String::from_utf8_lossy(&client.metrics().await?), minor))
 }
 
 fn removed(metrics: &str, minor: u32) -> BTreeSet<String> {

@@ -8,6 +8,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::io::copy_bidirectional;
@@ -56,6 +58,25 @@ pub struct ApiServerBalancer {
     tls: Option<(&'static str, KeyFile)>,
     servers: watch::Sender<Servers>,
     schedule: watch::Sender<ProbeSchedule>,
+    connections: Arc<ConnectionCounters>,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionCounters {
+    open: AtomicUsize,
+    accepted: AtomicU64,
+    failed: AtomicU64,
+}
+
+/// The figures of a balancer at one time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BalancerCounts {
+    pub servers: usize,
+    pub ready_servers: usize,
+    pub open_connections: usize,
+    pub accepted_connections: u64,
+    /// Connections that no server took in time.
+    pub failed_connections: u64,
 }
 
 impl ApiServerBalancer {
@@ -66,6 +87,18 @@ impl ApiServerBalancer {
             tls,
             servers: watch::Sender::default(),
             schedule: watch::Sender::default(),
+            connections: Arc::default(),
+        }
+    }
+
+    pub fn counts(&self) -> BalancerCounts {
+        let servers = self.servers.borrow();
+        BalancerCounts {
+            servers: servers.0.len(),
+            ready_servers: servers.0.values().filter(|health| health.is_ready()).count(),
+            open_connections: self.connections.open.load(Relaxed),
+            accepted_connections: self.connections.accepted.load(Relaxed),
+            failed_connections: self.connections.failed.load(Relaxed),
         }
     }
 
@@ -210,6 +243,7 @@ impl ApiServerBalancer {
     pub async fn serve(self, listener: TcpListener) {
         let mut connections = JoinSet::new();
         loop {
+            self.connections.open.store(connections.len(), Relaxed);
             tokio::select! {
                 Some(_) = connections.join_next() => {}
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
@@ -221,7 +255,10 @@ impl ApiServerBalancer {
     }
 
     async fn relay(self, mut client: TcpStream) -> io::Result<()> {
-        let (address, mut server) = timeout(HOLD_TIME, self.connect()).await?;
+        self.connections.accepted.fetch_add(1, Relaxed);
+        let connected = timeout(HOLD_TIME, self.connect()).await;
+        self.connections.failed.fetch_add(connected.is_err().into(), Relaxed);
+        let (address, mut server) = connected?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         let mut servers = self.servers.subscribe();

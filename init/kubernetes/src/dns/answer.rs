@@ -109,6 +109,10 @@ impl Reply {
         self.message.add_answers(answer.answers).add_authorities(answer.authorities);
     }
 
+    pub(super) fn is_failure(&self) -> bool {
+        self.message.metadata.response_code == ResponseCode::ServFail
+    }
+
     /// Encodes the reply. One that is too long is marked as truncated and keeps some answers, for resolvers
     /// without TCP.
     pub(super) fn encode(mut self) -> Option<Vec<u8>> {

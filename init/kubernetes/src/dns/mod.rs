@@ -17,6 +17,7 @@ mod zone;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -66,6 +67,18 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(5);
 /// A reader of a [`WatchCache`].
 type Changes<T> = Receiver<Option<WatchedObjects<T>>>;
 
+/// Totals since the start of a server.
+#[derive(Debug, Default)]
+pub struct DnsCounters {
+    pub replies: AtomicU64,
+    /// Replies with SERVFAIL.
+    pub failures: AtomicU64,
+    /// Queries that were passed to another server.
+    pub forwards: AtomicU64,
+    /// Datagrams and connections from other sources than pods and this machine.
+    pub rejections: AtomicU64,
+}
+
 /// The server, with its sockets.
 #[derive(Debug)]
 pub struct DnsServer {
@@ -79,6 +92,7 @@ pub struct DnsServer {
     node_interface: Sender<Option<String>>,
     sources: Mutex<SourceCache>,
     warned_at: Mutex<Option<Instant>>,
+    counters: Arc<DnsCounters>,
 }
 
 impl DnsServer {
@@ -103,7 +117,12 @@ impl DnsServer {
             node_interface: Sender::default(),
             sources: Mutex::default(),
             warned_at: Mutex::default(),
+            counters: Arc::default(),
         })
+    }
+
+    pub fn counters(&self) -> Arc<DnsCounters> {
+        Arc::clone(&self.counters)
     }
 
     /// Returns a future that ends once the server has read the services from the API.
@@ -203,6 +222,7 @@ impl DnsServer {
         if sources.is_client(source, Instant::now(), look_up) {
             return true;
         }
+        self.counters.rejections.fetch_add(1, Relaxed);
         let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
@@ -216,9 +236,17 @@ impl DnsServer {
         Reply::to(request, protocol, &zone)
     }
 
+    /// Counts and encodes a reply.
+    fn encode(&self, reply: Reply) -> Option<Vec<u8>> {
+        self.counters.replies.fetch_add(1, Relaxed);
+        self.counters.failures.fetch_add(reply.is_failure().into(), Relaxed);
+        reply.encode()
+    }
+
     /// Asks another server if the reply needs that, and encodes it.
     async fn finish(&self, mut reply: Reply, protocol: Protocol) -> io::Result<Vec<u8>> {
         if let Some(query) = reply.upstream.take() {
+            self.counters.forwards.fetch_add(1, Relaxed);
             let servers = self.upstreams.borrow().clone();
             if let Some((server, answer)) = forward::ask(&servers, &query, protocol).await {
                 // The next queries do not wait for a server that is down.
@@ -226,7 +254,7 @@ impl DnsServer {
                 reply.complete(answer);
             }
         }
-        Ok(reply.encode().ok_or(io::ErrorKind::InvalidData)?)
+        Ok(self.encode(reply).ok_or(io::ErrorKind::InvalidData)?)
     }
 
     async fn serve_udp(self: &Arc<Self>) {
@@ -247,7 +275,7 @@ impl DnsServer {
                         this.udp.send_to(&bytes, client).await.ok();
                     }
                 });
-            } else if let Some(bytes) = reply.encode() {
+            } else if let Some(bytes) = self.encode(reply) {
                 // The client asks again.
                 self.udp.send_to(&bytes, client).await.ok();
             }

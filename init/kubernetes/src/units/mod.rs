@@ -9,6 +9,7 @@ mod definition;
 mod health;
 mod kubelet;
 mod launch;
+mod metrics;
 mod proxy;
 mod scheduler;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use muster_types::kubernetes::{ClusterNetwork, PROXY, is_worker_unit};
 use crate::host::KubernetesHost;
 
 pub use definition::{StartDependency, UnitDefinition};
+pub use metrics::{UNITS_WITH_LOCAL_METRICS, read_metrics};
 pub use unit::SupervisedUnit;
 pub(crate) use version::skew_problems;
 pub use version::{RunningUnit, check_rollout, needs_stages, skew_warnings};

@@ -34,11 +34,14 @@ const HASH_SIZE: &str = "/sys/module/nf_conntrack/parameters/hashsize";
 /// The flag for that limit; 0 leaves it as it is.
 const CONNECTION_LIMIT: &str = "conntrack-max-per-core";
 
+/// The default port of its metrics, on 127.0.0.1.
+pub(super) const METRICS_PORT: u16 = 10249;
+
 pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(PROXY),
     after: StartDependency::Api,
     keys: &[Authority, ProxyClient],
-    ports: &[10256, 10249],
+    ports: &[10256, METRICS_PORT],
     privileges: Privileges::Network(USER),
     check: UnitProbe::Http,
     invalid_flags: &["--oom-score-adj=-1001"],
