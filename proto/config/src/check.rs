@@ -219,7 +219,10 @@ impl Checker<'_> {
             | Form::Boolean
             | Form::Scalar => Ok(()),
         };
-        let parsed = check_form(text, *quoted, kind.form())
+        let is_quoted_number = *quoted && matches!(kind.form(), Form::Integer { .. });
+        let is_quoted_number = is_quoted_number && parse_digits::<u64>(text).is_some();
+        self.problems.has_newer_syntax |= is_quoted_number;
+        let parsed = check_form(text, *quoted && !is_quoted_number, kind.form())
             .and_then(|()| secret(text))
             .and_then(|()| kind.parse(text));
         match parsed {

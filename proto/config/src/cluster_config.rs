@@ -30,12 +30,16 @@ use super::tree::{self, Value, YamlNode};
 use muster_types::kubernetes::ClusterNetwork;
 use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
 
+/// Feature level from which nodes read anchors, merge keys, a final `---` and quoted numbers.
+const SYNTAX_LEVEL: FeatureLevel = FeatureLevel(5);
+
 /// The checked configuration of a cluster.
 #[derive(Clone, Default)]
 pub struct ClusterConfig {
     base: YamlNode,
     /// The name of each file with its patches, in the order of the names.
     patches: Vec<(String, Patches)>,
+    has_newer_syntax: bool,
 }
 
 /// The settings of one node.
@@ -110,6 +114,7 @@ impl ClusterConfig {
                 remember(&base, "", name, &mut origins);
                 found.patches.push((name.clone(), patches));
             }
+            found.has_newer_syntax |= problems.has_newer_syntax;
             if let Err(error) = problems.finish(Some(())) {
                 errors.push((name.clone(), error));
             }
@@ -174,7 +179,8 @@ impl ClusterConfig {
     pub fn feature_level(&self) -> FeatureLevel {
         let patches =
             self.patches.iter().flat_map(|(_, patches)| patches.all().map(|patch| &patch.change));
-        patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(BASE_LEVEL, Ord::max)
+        let least = if self.has_newer_syntax { SYNTAX_LEVEL } else { BASE_LEVEL };
+        patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(least, Ord::max)
     }
 
     /// Refuses flags that replace a key of Muster or conflict with its flags, and labels that Kubernetes rejects. Allows
@@ -211,6 +217,26 @@ impl ClusterConfig {
     /// Returns the additional names of the API servers. No patch changes them.
     pub fn cert_sans(&self) -> Vec<String> {
         KubernetesSettings::read(&self.base).cert_sans
+    }
+
+    /// Returns, for each file, which of its patches select a node. The files may be redacted.
+    pub(super) fn selection(files: &ConfigFiles, name: &NodeName, role: Role) -> Vec<Vec<bool>> {
+        let mut config = Self::default();
+        for (file, text) in files {
+            let (base, patches) = read(text, &mut Problems::default()).unwrap_or_default();
+            config.base.merge_disjoint(&base, "", &mut |_, _| {});
+            config.patches.push((file.clone(), patches));
+        }
+        let labels = config.settings(name, role).labels;
+        let of_file = |(_, patches): &(String, Patches)| {
+            let selecting: Vec<_> =
+                patches.of_name(name).filter(|patch| patch.selects(role, &labels)).collect();
+            patches
+                .all()
+                .map(|patch| selecting.iter().any(|one| std::ptr::eq(*one, patch)))
+                .collect()
+        };
+        config.patches.iter().map(of_file).collect()
     }
 
     /// Returns the place, `FILE:LINE`, of each patch that selects none of these nodes.

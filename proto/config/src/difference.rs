@@ -15,7 +15,7 @@ pub fn as_patch(before: &ConfigFiles, after: &ConfigFiles) -> String {
 }
 
 /// Returns the one document that the files count as.
-fn merged(files: &ConfigFiles) -> YamlNode {
+pub(super) fn merged(files: &ConfigFiles) -> YamlNode {
     let node = |value| YamlNode { line: 0, value };
     let (mut root, mut patches) = (node(Value::Map(Vec::new())), Vec::new());
     for file in files.values().filter_map(|text| tree::load(text, &mut Problems::default())) {

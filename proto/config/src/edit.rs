@@ -14,7 +14,7 @@ use super::tree::{self, Pair, Value, YamlNode};
 use super::write;
 
 /// Name of the file for what is in no file yet.
-const NEW_FILE: &str = "cluster.yaml";
+pub(super) const NEW_FILE: &str = "cluster.yaml";
 
 /// Applies a JSON merge patch to the files, which count as one document. Each value is changed in the file
 /// that has it; a new one is added to the file with its nearest section.
@@ -74,7 +74,7 @@ fn distribute(patch: &YamlNode, places: &[Option<&YamlNode>]) -> Vec<Option<Yaml
 }
 
 /// Applies a patch to the text of one file, whose tree is `before`.
-fn edit(text: &str, before: &YamlNode, patch: &YamlNode) -> String {
+pub(super) fn edit(text: &str, before: &YamlNode, patch: &YamlNode) -> String {
     let mut after = before.clone();
     after.merge(patch);
     // The parser counts a lone CR as the end of a line, and the editor does not.
@@ -217,7 +217,9 @@ impl<'a> Editor<'a> {
     fn last_line(&self, entry: &Entry, end: usize) -> usize {
         let is_apart = |line: &str| {
             let text = line.trim_start();
-            text.is_empty() || text.starts_with('#') && line.len() - text.len() <= entry.column
+            text.is_empty()
+                || matches!(line.trim_end(), "---" | "...")
+                || text.starts_with('#') && line.len() - text.len() <= entry.column
         };
         let lines = &self.lines[entry.line + 1..end];
         end - lines.iter().rev().take_while(|line| is_apart(line)).count()
@@ -273,6 +275,7 @@ fn read_place<'e>(
             }
             Some(Place::Other)
         }
+        Event::Alias(_) => Some(Place::Other),
         _ => None,
     }
 }

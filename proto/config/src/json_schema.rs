@@ -121,10 +121,11 @@ fn scalar(kind: &dyn AnyKind) -> Object<String, Value> {
         Form::Secret { .. } => json!({ "type": "string" }),
         Form::Word(words) => json!({ "type": "string", "enum": words }),
         Form::Integer { min, max, except: [] } => {
-            json!({ "type": "integer", "minimum": min, "maximum": max })
+            json!({ "type": ["integer", "string"], "pattern": "^[0-9]+$", "minimum": min, "maximum": max })
         }
         Form::Integer { min, max, except } => json!({
-            "type": "integer", "minimum": min, "maximum": max, "not": { "enum": except },
+            "type": ["integer", "string"], "pattern": "^[0-9]+$",
+            "minimum": min, "maximum": max, "not": { "enum": except },
         }),
         Form::Boolean => json!({ "type": "boolean" }),
         Form::Scalar => json!({ "type": ["string", "number", "boolean"] }),

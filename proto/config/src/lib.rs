@@ -27,6 +27,7 @@ mod leaf;
 mod limits;
 mod manifest_objects;
 mod manifests;
+mod node_patch;
 mod os;
 mod patches;
 mod pattern;
@@ -38,6 +39,7 @@ mod schema;
 mod secret;
 mod shape;
 mod snapshots;
+mod source;
 mod telemetry;
 mod telemetry_values;
 mod template;
@@ -66,6 +68,7 @@ pub use kubernetes::{KubernetesConfig, KubernetesSettings, is_kubernetes_label};
 pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
 pub use manifest_objects::split_manifest;
 pub use manifests::{Manifest, ManifestSource};
+pub use node_patch::{NodeDocument, set_node_patch, shared_document};
 pub use os::{
     Addressing, BondConfig, BridgeConfig, DataDisk, DataPartition, DeviceSelector, DiskSelector,
     HostConfig, InstallConfig, InterfaceConfig, KernelModule, MACHINE, RouteConfig, VlanConfig,
@@ -76,6 +79,7 @@ pub use registries::ANY_REGISTRY;
 pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;
+pub use source::{SourceNode, SourcePlace, SourceValue};
 pub use telemetry::{LogEncoding, TelemetrySettings};
 pub use telemetry_values::{LogEndpoint, LogLineFormat, LogTransport, MetricsAddress};
 pub use template::ConfigTemplate;

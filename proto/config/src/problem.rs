@@ -1,5 +1,6 @@
 //! Problems of a document and their presentation.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// Most problems printed for one document; a file of another kind has thousands.
@@ -55,30 +56,36 @@ fn count(problems: usize) -> String {
 
 /// Collects problems while a document is checked.
 #[derive(Debug, Default)]
-pub(super) struct Problems(Vec<ConfigProblem>);
+pub(super) struct Problems {
+    found: Vec<ConfigProblem>,
+    /// Line and path of each key without any text after it. It means null, but may be an oversight.
+    pub(super) blanks: BTreeSet<(usize, String)>,
+    /// The text has an anchor, a merge key, an empty further document or a quoted number.
+    pub(super) has_newer_syntax: bool,
+}
 
 impl Problems {
     pub(super) fn add(&mut self, line: usize, path: &str, message: impl Into<String>) {
-        self.0.push(ConfigProblem { line, path: path.to_owned(), message: message.into() });
+        self.found.push(ConfigProblem { line, path: path.to_owned(), message: message.into() });
     }
 
     pub(super) fn extend(&mut self, error: ConfigError) {
-        self.0.extend(error.problems);
+        self.found.extend(error.problems);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.found.is_empty()
     }
 
     /// Returns the value, or all problems, sorted by line and deduplicated. A missing value always
     /// has at least one problem.
     pub(super) fn finish<T>(mut self, value: Option<T>) -> Result<T, ConfigError> {
-        debug_assert!(value.is_some() || !self.0.is_empty(), "rejected without a problem");
-        self.0.sort();
-        self.0.dedup();
+        debug_assert!(value.is_some() || !self.found.is_empty(), "rejected without a problem");
+        self.found.sort();
+        self.found.dedup();
         match value {
-            Some(value) if self.0.is_empty() => Ok(value),
-            _ => Err(ConfigError { problems: self.0 }),
+            Some(value) if self.found.is_empty() => Ok(value),
+            _ => Err(ConfigError { problems: self.found }),
         }
     }
 }

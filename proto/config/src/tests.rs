@@ -167,8 +167,13 @@ fn the_wrong_token_is_told_without_showing_it() {
 
 #[test]
 fn yaml_that_could_expand_or_surprise_is_refused() {
-    let bomb = "a: &a [x, x]\nb: &b [*a, *a]\nc: [*b, *b]\n";
-    assert!(problems_in(bomb).contains("is an alias"), "{}", problems_in(bomb));
+    let level = |at: usize| format!("a{}: &a{} [*a{at}, *a{at}, *a{at}]\n", at + 1, at + 1);
+    let bomb = "a0: &a0 [x, x]\n".to_owned() + &(0..20).map(level).collect::<String>();
+    assert!(problems_in(&bomb).contains("expand to too much"), "{}", problems_in(&bomb));
+    assert!(problems_in("a: &a [*a]\n").contains("of a value that contains it"));
+    assert!(problems_in("a: {<<: b}\n").contains("without a mapping"));
+    let deep = format!("a: &a {0}{1}\nb: {0}*a{1}\n", "[".repeat(15), "]".repeat(15));
+    assert!(problems_in(&deep).contains("nested deeper"), "{}", problems_in(&deep));
     assert!(problems_in("machine: !!str x\n").contains("has a tag"));
     assert!(problems_in("machine: {}\n---\ncluster: {}\n").contains("second document"));
     assert!(problems_in(&"[".repeat(100)).contains("nested deeper"));

@@ -2,14 +2,17 @@
 //!
 //! Knows no fields: the check replaces the scalars by their parsed values.
 //!
-//! Accepts a small, strict subset of YAML 1.2: one document, text keys, no anchors, aliases or tags
-//! (so nothing can expand), bounded depth. Every duplicate key is a problem.
+//! Accepts YAML 1.2 with text keys and without tags, and the merge key `<<`. Depth and the expansion of aliases are
+//! bounded. Every duplicate key is a problem.
+
+use std::collections::BTreeMap;
 
 use muster_types::text::sanitize_within;
 use saphyr_parser::{Event, Parser, ScalarStyle, Span};
 use zeroize::Zeroizing;
 
 use super::leaf::Leaf;
+use super::limits::MAX_BYTES;
 use super::problem::Problems;
 
 /// Maximum nesting of lists and mappings. The fields need eight levels.
@@ -17,6 +20,16 @@ const MAX_DEPTH: usize = 24;
 
 /// Maximum number of items or keys in one list or mapping.
 const MAX_ENTRIES: usize = 1024;
+
+/// Most bytes that anchors and aliases copy: for each byte of the text, and in all.
+const EXPANSION_PER_BYTE: usize = 100;
+const MAX_EXPANSION: usize = 8 * MAX_BYTES;
+
+/// Bytes that a value counts as, besides its text.
+const NODE_BYTES: usize = 64;
+
+/// Key whose mappings supply the keys that its own mapping lacks (<https://yaml.org/type/merge.html>).
+const MERGE_KEY: &str = "<<";
 
 /// A value and the line it starts at.
 #[derive(Clone, Default)]
@@ -79,6 +92,22 @@ impl YamlNode {
 
     pub(super) fn is_list(&self) -> bool {
         matches!(self.value, Value::List(_))
+    }
+
+    /// Returns the approximate number of bytes of a copy, and the levels of nesting.
+    fn extent(&self) -> (usize, usize) {
+        let add = |(bytes, depth): (usize, usize), (key, child): (usize, &Self)| {
+            let below = child.extent();
+            (bytes + key + below.0, depth.max(below.1 + 1))
+        };
+        match &self.value {
+            Value::Null | Value::Leaf(_) => (NODE_BYTES, 0),
+            Value::Scalar { text, .. } => (NODE_BYTES + text.len(), 0),
+            Value::List(items) => items.iter().map(|item| (0, item)).fold((NODE_BYTES, 1), add),
+            Value::Map(pairs) => {
+                pairs.iter().map(|pair| (pair.key.len(), &pair.node)).fold((NODE_BYTES, 1), add)
+            }
+        }
     }
 
     /// Returns whether every existing parent on the path is a mapping.
@@ -219,8 +248,20 @@ pub(super) fn child_path(above: &str, name: &str) -> String {
 
 /// Reads one YAML document. Returns `None`, with the reason in `problems`, if reading stops early.
 pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
+    let mut documents = load_all(text, problems)?.into_iter();
+    let first = documents.next();
+    if let Some(second) = documents.next() {
+        problems.add(second.line, "", "has a second document (`---`): only one is allowed");
+        return None;
+    }
+    Some(first.unwrap_or_else(|| YamlNode::null(1)))
+}
+
+/// Like [`load`], for all documents that are not empty.
+pub(super) fn load_all(text: &str, problems: &mut Problems) -> Option<Vec<YamlNode>> {
     let mut parser = Parser::new_from_str(text);
-    let mut builder = Builder { open: Vec::new(), root: None, documents: 0 };
+    let budget = text.len().saturating_mul(EXPANSION_PER_BYTE).min(MAX_EXPANSION);
+    let mut builder = Builder { budget, ..Builder::default() };
     while let Some(next) = parser.next_event() {
         match next {
             Ok((event, span)) => builder.on_event(event, span, problems)?,
@@ -235,7 +276,7 @@ pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
             }
         }
     }
-    Some(builder.root.unwrap_or_else(|| YamlNode::null(1)))
+    Some(builder.roots)
 }
 
 /// Names a probable cause of a syntax error that an editor does not show, as a suffix of the error's message. Empty if
@@ -265,9 +306,15 @@ impl Open {
     }
 }
 
+#[derive(Default)]
 struct Builder {
     open: Vec<Open>,
-    root: Option<YamlNode>,
+    /// The anchor of each item of `open`; 0 for none.
+    open_anchors: Vec<usize>,
+    anchors: BTreeMap<usize, YamlNode>,
+    /// Bytes that anchors and aliases may still copy.
+    budget: usize,
+    roots: Vec<YamlNode>,
     documents: usize,
 }
 
@@ -279,57 +326,112 @@ impl Builder {
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => Some(()),
             Event::DocumentStart(_) => {
                 self.documents += 1;
-                if self.documents > 1 {
-                    problems.add(line, "", "has a second document (`---`): only one is allowed");
-                    return None;
-                }
+                problems.has_newer_syntax |= self.documents > 1;
                 Some(())
             }
-            Event::Alias(_) => {
-                problems.add(line, &self.path(), "is an alias (`*name`): write the value out");
-                self.insert(YamlNode::null(line), problems)
-            }
+            Event::Alias(anchor) => self.expand(anchor, line, problems),
             Event::Scalar(text, style, anchor, tag) => {
-                self.reject_anchor_and_tag(line, anchor, tag.is_some(), problems);
+                self.reject_tag(line, tag.is_some(), problems);
                 let quoted = style != ScalarStyle::Plain;
                 let null = !quoted && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
+                if null
+                    && text.is_empty()
+                    && let Some(Open::Map { key: Some((_, line)), .. }) = self.open.last()
+                {
+                    problems.blanks.insert((*line, self.path()));
+                }
                 let text = Zeroizing::new(text.into_owned());
                 let value = if null { Value::Null } else { Value::Scalar { text, quoted } };
-                self.insert(YamlNode { line, value }, problems)
+                self.complete(YamlNode { line, value }, anchor, problems)
             }
             Event::SequenceStart(anchor, tag) => {
-                self.reject_anchor_and_tag(line, anchor, tag.is_some(), problems);
+                self.reject_tag(line, tag.is_some(), problems);
+                self.open_anchors.push(anchor);
                 self.push(Open::List { line, items: Vec::new() }, line, problems)
             }
             Event::MappingStart(anchor, tag) => {
-                self.reject_anchor_and_tag(line, anchor, tag.is_some(), problems);
+                self.reject_tag(line, tag.is_some(), problems);
+                self.open_anchors.push(anchor);
                 self.push(Open::Map { line, entries: Vec::new(), key: None }, line, problems)
             }
             Event::SequenceEnd | Event::MappingEnd => {
                 let node = match self.open.pop()? {
                     Open::List { line, items } => YamlNode { line, value: Value::List(items) },
-                    Open::Map { line, entries, .. } => {
+                    Open::Map { line, mut entries, .. } => {
+                        self.resolve_merge_key(&mut entries, problems)?;
                         YamlNode { line, value: Value::Map(entries) }
                     }
                 };
-                self.insert(node, problems)
+                let anchor = self.open_anchors.pop()?;
+                self.complete(node, anchor, problems)
             }
         }
     }
 
-    fn reject_anchor_and_tag(
-        &self,
-        line: usize,
-        anchor: usize,
-        tagged: bool,
-        problems: &mut Problems,
-    ) {
-        if anchor != 0 {
-            problems.add(line, &self.path(), "has an anchor (`&name`): write each value out");
-        }
+    fn reject_tag(&self, line: usize, tagged: bool, problems: &mut Problems) {
         if tagged {
             problems.add(line, &self.path(), "has a tag (`!name`): write the plain value");
         }
+    }
+
+    /// Inserts a value, and keeps a copy if it has an anchor.
+    fn complete(&mut self, node: YamlNode, anchor: usize, problems: &mut Problems) -> Option<()> {
+        if anchor != 0 {
+            problems.has_newer_syntax = true;
+            self.spend(node.extent().0, node.line, problems)?;
+            self.anchors.insert(anchor, node.clone());
+        }
+        self.insert(node, problems)
+    }
+
+    /// Inserts a copy of the value with this anchor.
+    fn expand(&mut self, anchor: usize, line: usize, problems: &mut Problems) -> Option<()> {
+        let Some((bytes, depth)) = self.anchors.get(&anchor).map(YamlNode::extent) else {
+            problems.add(line, &self.path(), "is an alias (`*name`) of a value that contains it");
+            return None;
+        };
+        if self.open.len() + depth > MAX_DEPTH {
+            problems.add(line, "", format!("is nested deeper than {MAX_DEPTH} levels"));
+            return None;
+        }
+        self.spend(bytes, line, problems)?;
+        let value = self.anchors.get(&anchor)?.value.clone();
+        self.insert(YamlNode { line, value }, problems)
+    }
+
+    fn spend(&mut self, bytes: usize, line: usize, problems: &mut Problems) -> Option<()> {
+        let left = self.budget.checked_sub(bytes);
+        if left.is_none() {
+            problems.add(line, "", "has aliases (`*name`) that expand to too much: nest fewer");
+        }
+        self.budget = left?;
+        Some(())
+    }
+
+    /// Replaces the entry `<<` by the entries of its mappings. The first one with a key has priority.
+    fn resolve_merge_key(&self, entries: &mut Vec<Pair>, problems: &mut Problems) -> Option<()> {
+        let Some(at) = entries.iter().position(|entry| entry.key == MERGE_KEY) else {
+            return Some(());
+        };
+        problems.has_newer_syntax = true;
+        let Pair { line, node, .. } = entries.remove(at);
+        let sources = if let Value::List(items) = node.value { items } else { vec![node] };
+        for source in sources {
+            let Value::Map(pairs) = source.value else {
+                problems.add(line, &self.path(), "has `<<` without a mapping, as in `<<: *name`");
+                return None;
+            };
+            for pair in pairs {
+                if entries.iter().all(|entry| entry.key != pair.key) {
+                    entries.push(pair);
+                }
+            }
+            if entries.len() > MAX_ENTRIES {
+                problems.add(line, "", format!("has over {MAX_ENTRIES} items or keys"));
+                return None;
+            }
+        }
+        Some(())
     }
 
     fn push(&mut self, open: Open, line: usize, problems: &mut Problems) -> Option<()> {
@@ -352,7 +454,8 @@ impl Builder {
             return None;
         }
         match self.open.last_mut() {
-            None => self.root = Some(node),
+            None if matches!(node.value, Value::Null) => {}
+            None => self.roots.push(node),
             Some(Open::List { items, .. }) => items.push(node),
             Some(Open::Map { entries, key, .. }) => {
                 let Some((key, line)) = key.take() else {

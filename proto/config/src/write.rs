@@ -28,7 +28,7 @@ fn value(node: &YamlNode, indent: usize) -> String {
 }
 
 /// Returns the lines of a mapping, of a list or of a single value.
-fn block(node: &YamlNode, indent: usize) -> String {
+pub(super) fn block(node: &YamlNode, indent: usize) -> String {
     match &node.value {
         Value::Map(pairs) if !pairs.is_empty() => {
             pairs.iter().map(|pair| entry(pair, indent)).collect()

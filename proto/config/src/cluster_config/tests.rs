@@ -171,3 +171,27 @@ fn a_key_needs_its_feature_level_also_without_a_value_and_in_a_patch() {
         assert_eq!(config.feature_level(), FeatureLevel(level), "{text}");
     }
 }
+
+#[test]
+fn yaml_as_people_write_it_is_read_once_all_nodes_can() {
+    let parse = |text: &str| ClusterConfig::parse(&[("a".to_owned(), text.to_owned())].into());
+    let values = |config: &ClusterConfig| config.settings(&"a".parse().unwrap(), Role::Worker);
+    let (etcd, labels) = ("cluster: {etcd: {snapshots: {keep: 24}}}", "{a.b: x, c.d: y}");
+    let plain = format!("{etcd}\nmachine: {{nodeLabels: {labels}, sysctls: {labels}}}\n");
+    let with = |first: &str, second: &str| {
+        format!("{etcd}\nmachine: {{nodeLabels: {first}, sysctls: {second}}}\n")
+    };
+    let expected = parse(&format!("---\n{plain}")).unwrap();
+    assert!(expected.feature_level() < SYNTAX_LEVEL);
+    for text in [
+        format!("{plain}---\n"),
+        plain.replace("24", "'24'"),
+        with(&format!("&all {labels}"), "*all"),
+        with(labels, "{c.d: y, <<: [{a.b: x, c.d: lost}, {a.b: lost}]}"),
+    ] {
+        let config = parse(&text).unwrap();
+        assert_eq!(values(&config), values(&expected), "{text}");
+        assert_eq!(config.feature_level(), SYNTAX_LEVEL, "{text}");
+    }
+    parse(&plain.replace("24", "'101'")).unwrap_err();
+}

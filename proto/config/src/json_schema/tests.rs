@@ -92,7 +92,7 @@ fn invalid_documents_are_rejected_at_the_place_of_the_problem() {
         ("\ncluster:", "\nclusters:", ""),
         ("  discovery:", "  kubelet: {}\n  discovery:", "/machine"),
         ("  discovery:", "  network: {port: 70000}\n  discovery:", "/machine/network/port"),
-        ("  discovery:", "  network: {port: \"1\"}\n  discovery:", "/machine/network/port"),
+        ("  discovery:", "  network: {port: \"one\"}\n  discovery:", "/machine/network/port"),
         ("  discovery:", "  network: {port: 2379}\n  discovery:", "/machine/network/port"),
         ("  discovery:", "  network: {subnets: [ten]}\n  discovery:", "/machine/network/subnets/0"),
         ("  discovery:", "  stateDir: var\n  discovery:", "/machine/stateDir"),
