@@ -20,6 +20,8 @@ const WITH_VALUE: [&str; 10] = [
     "--timeout",
 ];
 
+const MODES: [&str; 5] = ["auto", "no-reboot", "reboot", "staged", "try"];
+
 /// Returns the command line in this program's words. The error is advice about a command that has no equivalent.
 pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'static str> {
     // The rest is the command of a container.
@@ -34,6 +36,14 @@ pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'stat
         for (word, text) in line.iter_mut().zip(&texts) {
             if text == "--nodes" || text.starts_with("--nodes=") {
                 *word = text.replacen("--nodes", "--node", 1).into();
+            }
+        }
+    }
+    // `-m` is `--message`, and in talosctl `--mode`.
+    if matches!(words.first(), Some(&("apply-config" | "patch" | "edit"))) {
+        for (word, two) in line.iter_mut().zip(texts.windows(2)) {
+            if two[0] == "-m" && MODES.contains(&two[1].as_str()) {
+                *word = "--mode".into();
             }
         }
     }
@@ -74,7 +84,8 @@ fn equivalent<'a>(
             (2, vec!["describe"])
         }
         ["etcd", "alarm", "list"] => (3, vec!["etcd", "alarms"]),
-        [verb @ ("patch" | "edit"), "machineconfig" | "mc", ..] => (2, vec!["config", verb]),
+        ["edit", "machineconfig" | "mc", ..] => (2, vec!["config", "edit"]),
+        ["get", "machineconfig" | "mc", "v1alpha1", ..] => (3, vec!["get", "machineconfig"]),
         ["validate", ..] => (1, vec!["config", "validate"]),
         ["get", "links" | "addresses"] => (2, vec!["interfaces"]),
         ["get", list @ ("routes" | "disks" | "mounts" | "events"), ..] => (2, vec![list]),
@@ -105,7 +116,8 @@ mod tests {
             ("--nodes service service etcd restart", "--node service service restart etcd"),
             ("service -n a etcd", "service status -n a etcd"),
             ("describe node a -o json", "describe a -o json"),
-            ("patch mc -p @a", "config patch -p @a"),
+            ("edit mc -m try", "config edit --mode try"),
+            ("get mc v1alpha1 -n a", "get machineconfig -n a"),
             ("get links --nodes=a", "interfaces --node=a"),
             ("release build -o a dist --block 1.0.0", "release build dist --block 1.0.0 a"),
         ] {

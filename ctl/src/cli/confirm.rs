@@ -34,13 +34,18 @@ impl CommandError for ConfirmError {
     }
 }
 
+/// Returns true if a question can be asked.
+pub(crate) fn has_terminal() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Asks on the terminal, unless `yes`. `reason` completes "…, so this needs a confirmation".
 pub(crate) fn confirm(yes: bool, reason: &str, question: &str) -> Result<(), ConfirmError> {
     if yes {
         return Ok(());
     }
     let (stdin, mut stderr) = (io::stdin(), io::stderr());
-    if !stdin.is_terminal() || !stderr.is_terminal() {
+    if !has_terminal() {
         return Err(ConfirmError::NoTerminal { reason: reason.to_owned() });
     }
     write!(stderr, "{} [y/N] ", sanitize_lines(question)).ok();

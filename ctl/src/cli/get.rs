@@ -26,6 +26,13 @@ pub(crate) enum GetCommand {
     #[command(after_help = "Examples:\n  musterctl get contexts")]
     Contexts,
     /// The same as `config get`
-    #[command(visible_aliases = ["machineconfig", "mc"])]
     Config(GetConfig),
+    /// Show the effective configuration of a node as one document [default: of the node that answers]
+    #[command(
+        visible_alias = "mc",
+        after_help = "Examples:\n  \
+        musterctl get machineconfig -n worker-1\n  \
+        musterctl get mc -n worker-1 --show-secrets      as `apply-config` takes it"
+    )]
+    Machineconfig(GetConfig),
 }

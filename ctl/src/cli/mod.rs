@@ -3,6 +3,7 @@
 
 mod aliases;
 mod answers;
+mod apply_config;
 mod args;
 mod audit;
 mod candidates;
@@ -57,12 +58,13 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 
 pub(crate) use self::aliases::translate;
+use self::apply_config::ApplyConfig;
 use self::args::Global;
 use self::audit::Audit;
 use self::cluster::ClusterCommand;
 use self::completion::Completion;
 use self::components::ComponentsCommand;
-use self::config::{Apply, ConfigCommand, Explain};
+use self::config::{Apply, ConfigCommand, Explain, PatchMachine};
 use self::context::ContextCommand;
 use self::debug::{BoundedOutputBuffer, CapturedOutput, DebugCommand};
 use self::describe::Describe;
@@ -82,7 +84,7 @@ use self::machine::MachineCommand;
 use self::members::Members;
 use self::node::NodeCommand;
 use self::operator::OperatorCommand;
-use self::pki::PkiCommand;
+use self::pki::{PkiCommand, RotateCa};
 use self::probe::ProbeCommand;
 use self::recover::Recover;
 use self::release::ReleaseCommand;
@@ -92,7 +94,7 @@ use self::status::Status;
 use self::token::TokenCommand;
 use self::upgrade::{Upgrade, UpgradeKubernetes};
 use self::version::Version;
-use crate::client::{ApiClient, CALL_TIMEOUT};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::context::{ClusterContext, ContextError, ContextStore};
 use crate::output::{OutputFormat, Printer};
 
@@ -151,8 +153,9 @@ enum Command {
     #[command(subcommand)]
     Get(GetCommand),
     /// The same as `config apply`
-    #[command(alias = "apply-config")]
     Apply(Apply),
+    ApplyConfig(ApplyConfig),
+    Patch(PatchMachine),
     /// Explain a field of the configuration, or an exit code
     Explain(Explain),
     Services(Services),
@@ -176,6 +179,7 @@ enum Command {
     Operator(OperatorCommand),
     #[command(subcommand)]
     Pki(PkiCommand),
+    RotateCa(RotateCa),
     Audit(Audit),
     Events(Events),
     #[command(subcommand)]
@@ -220,14 +224,30 @@ impl Command {
             Self::Get(GetCommand::Operators) => Self::Operator(OperatorCommand::List),
             Self::Get(GetCommand::Contexts) => Self::Context(ContextCommand::List),
             Self::Get(GetCommand::Config(config)) => Self::Config(ConfigCommand::Get(config)),
+            Self::Get(GetCommand::Machineconfig(config)) => {
+                Self::Config(ConfigCommand::Get(config.of_machine()))
+            }
             command => command,
         }
+    }
+
+    /// Returns true if talosctl needs `--node` for this command, and any node gives the same answer.
+    fn is_the_same_on_any_node(&self) -> bool {
+        matches!(
+            self,
+            Self::Health(_)
+                | Self::Kubeconfig(_)
+                | Self::RotateCa(_)
+                | Self::Etcd(EtcdCommand::Members(_) | EtcdCommand::RemoveMember(_))
+        )
     }
 
     /// Returns true if `--node` applies to this command.
     fn takes_node(&self) -> bool {
         match self {
             Self::Status(_)
+            | Self::ApplyConfig(_)
+            | Self::Patch(_)
             | Self::Kubernetes(_)
             | Self::Image(_)
             | Self::Services(_)
@@ -259,6 +279,7 @@ impl Command {
             | Self::Recover(_)
             | Self::Token(_)
             | Self::Operator(_)
+            | Self::RotateCa(_)
             | Self::Audit(_)
             | Self::Release(_)
             | Self::Components(_)
@@ -284,7 +305,7 @@ enum StartError {
     NodeNotApplicable,
     #[error(
         "--node does not apply to this command: all nodes have one configuration\n\
-         try: `patches: [{{match: {{name: NODE}}, patch: …}}]` in it"
+         try: musterctl patch machineconfig -n NODE -p PATCH, or musterctl apply-config -n NODE -f FILE"
     )]
     NodeInConfig,
 }
@@ -314,8 +335,19 @@ pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
 }
 
 async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
-    let Cli { global, command } = cli;
+    let Cli { mut global, command } = cli;
     let command = command.resolve();
+    if !global.nodes.is_empty() && command.is_the_same_on_any_node() {
+        // The command itself reports, or waits for, a cluster that does not answer.
+        let mut api = api(&global)?;
+        api.set_timeout(api.timeout().min(CALL_TIMEOUT));
+        if let Err(error @ CallError::NoSuchNode { .. }) =
+            api.selected_members("find the node").await
+        {
+            return Err(error.into());
+        }
+        global.nodes.clear();
+    }
     if !global.nodes.is_empty() && !command.takes_node() {
         return Err(match command {
             Command::Config(_) => StartError::NodeInConfig.into(),
@@ -352,6 +384,9 @@ async fn execute(
         Command::Files(files) => files.run(&mut api()?, out).await,
         Command::Probe(probe) => probe.run(&mut api()?, out).await,
         Command::Config(config) => config.run(api, &global.endpoints, out).await,
+        Command::ApplyConfig(apply) => apply.run(api, out).await,
+        Command::Patch(patch) => patch.run(&mut api()?, out).await,
+        Command::RotateCa(rotate) => rotate.run(&mut api()?, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,
         Command::Recover(recover) => recover.run(&mut api()?, out).await,
         Command::Token(token) => token.run(&mut api()?, out).await,

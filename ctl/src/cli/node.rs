@@ -40,7 +40,7 @@ pub(crate) enum NodeCommand {
 pub(crate) struct Remove {
     /// Name or node id of the member
     #[arg(value_name = "NAME", value_parser = parse::node, add = candidates::members())]
-    name: String,
+    pub(super) name: String,
     /// Remove it even if etcd is left without a majority, after showing what is lost; refused if
     /// that would end Raft or etcd
     #[arg(long)]
@@ -69,7 +69,11 @@ impl NodeCommand {
 }
 
 impl Remove {
-    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         let Self { name, force, dry_run, yes } = self;
         let what = "remove the node";
         let mut plan = Plan::ask(api, what, PlanRemovalRequest { node: name, force }).await?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::builder::PossibleValuesParser;
-use clap::{Args, Subcommand};
+use clap::{Arg, ArgAction, Args, Subcommand};
 use muster_messages::operator::disruption::rotate::Key;
 use muster_messages::operator::disruption::{self, Kind};
 use muster_messages::operator::{
@@ -12,7 +12,7 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use super::failure::CommandFailure;
+use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::rollout::Start;
 use super::{key_file, parse};
 use crate::client::{ApiClient, CallIdempotency};
@@ -46,6 +46,67 @@ pub(crate) struct Rotate {
     key_file: Option<PathBuf>,
     #[command(flatten)]
     start: Start,
+}
+
+/// Show the plan to rotate the CAs of the operator API and of Kubernetes; --dry-run=false starts it, as in talosctl
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl rotate-ca\n  \
+    musterctl rotate-ca --dry-run=false --kubernetes=false    the same as `pki rotate machine`")]
+#[command(
+    mut_arg("dry_run", on_by_default),
+    mut_arg("talos", on_by_default),
+    mut_arg("kubernetes", on_by_default)
+)]
+pub(crate) struct RotateCa {
+    /// Rotate the CA of the nodes and the operator API
+    #[arg(long)]
+    talos: bool,
+    /// Rotate the CA of Kubernetes, if the cluster runs it
+    #[arg(long)]
+    kubernetes: bool,
+    #[command(flatten)]
+    start: Start,
+}
+
+/// Gives a switch the form of talosctl: `--name=false` turns it off.
+fn on_by_default(switch: Arg) -> Arg {
+    let switch = switch.action(ArgAction::Set).value_name("BOOL").num_args(0..=1);
+    switch.require_equals(true).default_value("true").default_missing_value("true")
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("no CA is selected\ntry: without --talos=false, or musterctl pki rotate KEY")]
+struct NothingToRotate;
+
+impl CommandError for NothingToRotate {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+impl RotateCa {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let Self { talos, kubernetes, start } = self;
+        let keys = [(talos, Key::Machine), (kubernetes, Key::Kubernetes)];
+        let keys: Vec<i32> =
+            keys.into_iter().filter_map(|(is_on, key)| is_on.then_some(key.into())).collect();
+        if keys.is_empty() {
+            return Err(NothingToRotate.into());
+        }
+        let is_dry_run = start.dry_run;
+        start
+            .run(Kind::Rotate(disruption::Rotate { keys, ..Default::default() }), api, out)
+            .await?;
+        if is_dry_run {
+            out.note("This was a dry run; --dry-run=false starts the rotation.");
+        }
+        Ok(())
+    }
 }
 
 const KEYS: [(&str, Key); 6] = [

@@ -41,8 +41,8 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
         ensure!(applied.contains("musterctl config import"), "{applied}");
         let report = cluster.run(&format!("{import} {at}/cp.talos"))?.success()?;
         for (field, result) in [
-            ("machine.install", "managed by the host"),
-            ("network.interfaces", "managed by the host"),
+            ("machine.install.disk", "converted"),
+            ("network.interfaces", "converted"),
             ("rotate-server-certificates", "always renews"),
             ("machine.ca", "in node.yaml"),
         ] {
@@ -68,7 +68,7 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
         cluster.etcd_put("imported", "yes")?;
         let applied = cluster.run(&format!("apply-config -f {at}/new/cluster.yaml"))?.success()?;
         ensure!(applied.contains("certSANs: has no effect"), "{applied}");
-        let settings = cluster.run("get machineconfig -n worker-1")?.success()?;
+        let settings = cluster.run("config get -n worker-1")?.success()?;
         ensure!(
             settings.contains("zone: b") && settings.contains("certSANs: 192.168.1.100"),
             "{settings}"

@@ -1,10 +1,10 @@
 //! `config apply`, `confirm` and `rollback`: changes of the current version.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
-use muster_config::{managed_elsewhere, redact};
+use clap::{Args, ValueEnum};
+use muster_config::{CLUSTER_CONFIG, ChangeImpact, FieldDefinition, managed_elsewhere, redact};
 use muster_messages::operator::{
     ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfigRevision,
     ConfirmConfigRequest, NodeConfigStatus,
@@ -16,10 +16,19 @@ use serde::Serialize;
 
 use super::fetch::{Secrets, fetch};
 use super::files;
+use super::status::wait_until_applied;
+use crate::cli::confirm::{ConfirmError, confirm, has_terminal};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::cli::rollout::PowerCommand;
 use crate::cli::{candidates, parse};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
 use crate::output::{Printer, Render, non_empty, shell_word};
+
+/// Time of `--mode try` without `--timeout`, as in talosctl.
+const TRY_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Default limit of `--wait`; `--timeout` overrides it.
+const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Make a file, or a directory of files, the configuration of the cluster
 #[derive(Debug, Args)]
@@ -36,7 +45,7 @@ pub(crate) struct Apply {
 }
 
 /// Options of every command that makes a new version.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ApplyOptions {
     /// Fail if another version is current
     #[arg(long, value_name = "VERSION", value_parser = version)]
@@ -50,6 +59,40 @@ pub(crate) struct ApplyOptions {
     /// Reason, for the history
     #[arg(short, long, value_name = "TEXT", default_value = "", value_parser = parse::description)]
     pub(super) message: String,
+    /// The way in which the change takes effect, as in talosctl
+    #[arg(long, value_enum, value_name = "MODE", default_value_t, conflicts_with = "trial")]
+    pub(super) mode: Mode,
+    #[command(flatten)]
+    pub(super) safety: Safety,
+}
+
+/// Options for the steps before and after a change.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct Safety {
+    /// Remove settings without a question on a terminal
+    #[arg(long)]
+    yes: bool,
+    /// Wait until every node has applied the version, at most for --timeout; fail if one cannot
+    #[arg(long)]
+    wait: bool,
+    #[arg(from_global)]
+    timeout: Option<Duration>,
+}
+
+/// The modes of talosctl.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Mode {
+    /// At once; a setting that needs a restart waits for one
+    #[default]
+    Auto,
+    /// The same
+    NoReboot,
+    /// Then drain and reboot the nodes of --node, one after the other
+    Reboot,
+    /// Only if every change waits for a restart or a reboot
+    Staged,
+    /// As --try, for the time of --timeout or one minute
+    Try,
 }
 
 /// Keep the configuration that is on trial
@@ -71,6 +114,8 @@ pub(crate) struct Rollback {
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    safety: Safety,
 }
 
 /// Parses the number of a version.
@@ -84,9 +129,19 @@ impl Apply {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let files = files::read_checked(&self.file)?;
-        apply(api, files, &self.options).await?.show(out)
+        apply_path(api, &self.file, &self.options, out).await
     }
+}
+
+/// Makes a file, or a directory of files, the configuration.
+pub(crate) async fn apply_path(
+    api: &mut ApiClient,
+    path: &Path,
+    options: &ApplyOptions,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
+    let files = files::read_checked(path)?;
+    review_and_apply(api, files, options).await?.finish(api, options, out).await
 }
 
 impl Confirm {
@@ -127,12 +182,54 @@ impl Rollback {
         let options = ApplyOptions {
             if_version: Some(current),
             dry_run: self.dry_run,
-            trial: None,
             message: format!("version {} again", self.version),
+            safety: self.safety,
+            ..ApplyOptions::default()
         };
-        let applied = apply(api, files::from_messages(earlier.files), &options).await?;
-        applied.show(out)
+        let applied = review_and_apply(api, files::from_messages(earlier.files), &options).await?;
+        applied.finish(api, &options, out).await
     }
+}
+
+/// Sends a new version after a dry run. On a terminal, its removals must be confirmed. Its problems become warnings.
+pub(super) async fn review_and_apply(
+    api: &mut ApiClient,
+    files: ConfigFiles,
+    options: &ApplyOptions,
+) -> Result<Applied, ApplyError> {
+    if options.mode == Mode::Reboot && !api.has_target_node() {
+        return Err(ApplyError::NoNodeToReboot);
+    }
+    if options.dry_run {
+        return apply(api, files, options).await;
+    }
+    let dry_run = ApplyOptions { dry_run: true, ..options.clone() };
+    // The dry run waits for silent nodes, for longer than a short --timeout.
+    let timeout = api.timeout();
+    api.set_timeout(timeout.max(CALL_TIMEOUT));
+    let preview = apply(api, files.clone(), &dry_run).await;
+    api.set_timeout(timeout);
+    let preview = preview?;
+    if options.mode == Mode::Staged
+        && let Some(live) = preview.settings().find(|change| change.is_live())
+    {
+        return Err(ApplyError::NotStaged(live.path.clone()));
+    }
+    let mut options = options.clone();
+    if !options.safety.yes && has_terminal() && preview.settings().any(ChangeView::is_removal) {
+        let question =
+            format!("{}\nThis removes settings or parts of them. Apply it?", preview.text());
+        confirm(false, "this removes settings", &question)?;
+        // The answer counts for what was shown.
+        options.if_version = Some(preview.version);
+    }
+    let mut applied = apply(api, files, &options).await?;
+    applied.warnings = preview.problems;
+    applied.warnings.retain(|warning| !applied.problems.contains(warning));
+    if applied.unchecked.is_empty() {
+        applied.unchecked = preview.unchecked;
+    }
+    Ok(applied)
 }
 
 /// Sends a new version.
@@ -145,7 +242,7 @@ pub(super) async fn apply(
         files: files::to_messages(files.clone()),
         if_version: options.if_version.unwrap_or(0),
         dry_run: options.dry_run,
-        trial_ms: options.trial.map(whole_millis).unwrap_or_default(),
+        trial_ms: options.trial().map(whole_millis).unwrap_or_default(),
         message: options.message.clone(),
     };
     let what = "apply the configuration";
@@ -165,11 +262,11 @@ pub(super) async fn apply(
             (reply, _) => reply?,
         };
     let confirm_within_ms = if changed && !options.dry_run {
-        options.trial.map(whole_millis)
+        options.trial().map(whole_millis)
     } else {
         // Neither a dry run nor the same files confirm a trial or extend it.
         let current = fetch(api, "read the configuration", version, Secrets::Redacted).await?;
-        if current.trial.is_some() && options.trial.is_none() && !options.dry_run {
+        if current.trial.is_some() && options.trial().is_none() && !options.dry_run {
             return Err(ApplyError::StillOnTrial(version));
         }
         current.trial.map(|trial| trial.left_ms)
@@ -183,6 +280,7 @@ pub(super) async fn apply(
         confirm_within_ms,
         changes: changes.into_iter().map(ChangesView::from).collect(),
         unused_patches,
+        warnings: Vec::new(),
     })
 }
 
@@ -207,13 +305,27 @@ pub(super) enum ApplyError {
     Reverted(u64),
     #[error("not every node could make these settings")]
     Problems,
+    #[error(transparent)]
+    Confirm(#[from] ConfirmError),
+    #[error(
+        "{0} would change at once, so it cannot be staged; nothing was changed\n\
+         try: --mode auto, or --mode try"
+    )]
+    NotStaged(String),
+    #[error(
+        "--mode reboot needs --node; nothing was changed\ntry: without it, then musterctl reboot -n all"
+    )]
+    NoNodeToReboot,
 }
 
 impl CommandError for ApplyError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Call(error) => error.exit_code(),
+            Self::Confirm(error) => error.exit_code(),
+            Self::NoNodeToReboot => ExitCode::Usage,
             Self::Conflict { .. }
+            | Self::NotStaged(_)
             | Self::OnTrial(_)
             | Self::StillOnTrial(_)
             | Self::Reverted(_)
@@ -223,10 +335,15 @@ impl CommandError for ApplyError {
 }
 
 impl ApplyOptions {
+    fn trial(&self) -> Option<Duration> {
+        let of_mode = (self.mode == Mode::Try).then(|| self.safety.timeout.unwrap_or(TRY_TIMEOUT));
+        self.trial.or(of_mode)
+    }
+
     /// Returns the options for a change of `base`. A version that another operator makes meanwhile is not lost.
     pub(super) fn based_on(self, base: &ConfigRevision) -> Result<Self, ApplyError> {
         if base.trial.is_some()
-            && self.trial.is_none()
+            && self.trial().is_none()
             && self.if_version.is_none()
             && !self.dry_run
         {
@@ -237,7 +354,7 @@ impl ApplyOptions {
 
     /// Returns the command that applies `path` with these options. It names the context: the current one may be another.
     pub(super) fn command_line(&self, context: &str, path: &str) -> String {
-        let Self { if_version, dry_run, trial, message } = self;
+        let (Self { if_version, dry_run, message, .. }, trial) = (self, self.trial());
         let options = [
             if_version.map(|version| format!(" --if-version {version}")),
             dry_run.then(|| " --dry-run".to_owned()),
@@ -277,14 +394,34 @@ fn describe_problems(status: NodeConfigStatus) -> impl Iterator<Item = String> {
 }
 
 impl Applied {
-    /// Shows it. Fails if a dry run has found problems.
-    pub(super) fn show(&self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+    fn settings(&self) -> impl Iterator<Item = &ChangeView> {
+        self.changes.iter().flat_map(|group| &group.settings)
+    }
+
+    /// Shows it, then waits and reboots as the options say. Fails if a dry run has found problems.
+    pub(super) async fn finish(
+        &self,
+        api: &mut ApiClient,
+        options: &ApplyOptions,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
         out.show_before_verdict(self)?;
-        if self.problems.is_empty() || !self.dry_run {
-            Ok(())
-        } else {
-            Err(ApplyError::Problems.into())
+        if self.dry_run {
+            return if self.problems.is_empty() {
+                Ok(())
+            } else {
+                Err(ApplyError::Problems.into())
+            };
         }
+        if options.safety.wait || options.mode == Mode::Reboot {
+            let limit = options.safety.timeout.unwrap_or(WAIT_TIMEOUT);
+            wait_until_applied(api, self.version, limit).await?;
+            out.note(&format!("Every node has applied version {}.", self.version));
+        }
+        if options.mode == Mode::Reboot {
+            PowerCommand::plain_reboot().run(api, out).await?;
+        }
+        Ok(())
     }
 }
 
@@ -299,6 +436,8 @@ pub(super) struct Applied {
     changes: Vec<ChangesView>,
     unused_patches: Vec<String>,
     problems: Vec<String>,
+    /// The problems that a dry run before the change has found.
+    warnings: Vec<String>,
     /// The reasons why nodes have not checked a dry run, or new flags.
     unchecked: Vec<String>,
 }
@@ -338,6 +477,22 @@ impl ChangesView {
 }
 
 impl ChangeView {
+    /// Returns true if the setting ends, or if its list loses an item.
+    fn is_removal(&self) -> bool {
+        let (Some(before), Some(after)) = (&self.before, &self.after) else {
+            return self.after.is_none();
+        };
+        let [old, new] = [before, after].map(|list| list.split(['\n', ',']).map(str::trim));
+        old.clone().count() > 1 && old.clone().any(|item| !new.clone().any(|kept| kept == item))
+    }
+
+    fn is_live(&self) -> bool {
+        let waits = |field: &FieldDefinition| {
+            self.path.starts_with(field.path()) && field.disturbs() != ChangeImpact::Live
+        };
+        self.restarts.is_none() && !CLUSTER_CONFIG.fields().any(waits)
+    }
+
     fn text(&self) -> String {
         let Self { path, before, after, restarts } = self;
         let effect = match restarts {
@@ -364,7 +519,8 @@ fn one_line(value: &str) -> String {
 
 impl Render for Applied {
     fn text(&self) -> String {
-        let problems = self.problems.iter().map(|problem| format!("! {problem}"));
+        let problems = self.problems.iter().chain(&self.warnings);
+        let problems = problems.map(|problem| format!("! {problem}"));
         self.changes.iter().map(ChangesView::text).chain(problems).collect::<Vec<_>>().join("\n")
     }
 
@@ -373,6 +529,9 @@ impl Render for Applied {
             self;
         let mut lines: Vec<_> =
             self.unchecked.iter().map(|why| format!("Not checked: {why}")).collect();
+        if !self.warnings.is_empty() {
+            lines.push("Warning: a dry run would have failed for the lines with `!`.".to_owned());
+        }
         if !unused_patches.is_empty() {
             lines.push(format!(
                 "No node is selected by the patch at {}.",
@@ -413,5 +572,26 @@ struct Confirmed {
 impl Render for Confirmed {
     fn prose(&self) -> String {
         format!("Version {} stays.", self.version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_setting_or_item_is_a_removal() {
+        for (before, after, is_removal) in [
+            (Some("a"), None, true),
+            (Some("a, b"), Some("a"), true),
+            (Some("a\nb"), Some("b\nc"), true),
+            (Some("a, b"), Some("b, a, c"), false),
+            (Some("a"), Some("b"), false),
+            (None, Some("a"), false),
+        ] {
+            let [before, after] = [before, after].map(|value| value.map(str::to_owned));
+            let change = ChangeView { path: String::new(), before, after, restarts: None };
+            assert_eq!(change.is_removal(), is_removal, "{change:?}");
+        }
     }
 }

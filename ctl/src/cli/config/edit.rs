@@ -9,9 +9,10 @@ use muster_config::ClusterConfig;
 use muster_types::ConfigFiles;
 use tokio::process::Command;
 
-use super::apply::{ApplyOptions, apply};
+use super::apply::{ApplyOptions, review_and_apply};
 use super::fetch::{Secrets, fetch};
-use super::files;
+use super::talos::merge::yaml;
+use super::{files, machine};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
 use crate::output::Printer;
@@ -27,7 +28,7 @@ const FIRST: &str = "\
 #     patch: {machine: {nodeLabels: {zone: a}}}
 ";
 
-/// Edit the configuration with $EDITOR, then apply it
+/// Edit the configuration, or with --node the document of one node, with $EDITOR, then apply it
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl config edit --try 5m")]
 pub(crate) struct Edit {
@@ -51,6 +52,8 @@ enum EditError {
     Start { editor: String, why: io::Error },
     #[error("the editor {editor:?} ended with {status}; nothing was changed")]
     Failed { editor: String, status: std::process::ExitStatus },
+    #[error("--node selects several nodes\ntry: one node, or musterctl patch machineconfig")]
+    SeveralNodes,
     #[error("interrupted by {0}; nothing was changed")]
     Interrupted(&'static str),
     #[error("{error}\nyour text is kept in {path}\ntry: {command}")]
@@ -61,7 +64,7 @@ impl CommandError for EditError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Kept { exit_code, .. } => *exit_code,
-            Self::NoTerminal => ExitCode::Usage,
+            Self::NoTerminal | Self::SeveralNodes => ExitCode::Usage,
             Self::Write(_) | Self::Start { .. } | Self::Failed { .. } | Self::Interrupted(_) => {
                 ExitCode::Failed
             }
@@ -78,7 +81,13 @@ impl Edit {
         let current = fetch(api, "read the configuration", 0, Secrets::Shown).await?;
         let options = self.options.based_on(&current)?;
         let before = files::from_messages(current.files);
-        let texts = if before.is_empty() { template() } else { before.clone() };
+        let targets = if api.has_target_node() { machine::targets(api).await? } else { Vec::new() };
+        let texts = match targets.as_slice() {
+            [] if before.is_empty() => template(),
+            [] => before.clone(),
+            [node] => [(format!("{}.yaml", node.name), yaml(&node.document(&before)))].into(),
+            _ => return Err(EditError::SeveralNodes.into()),
+        };
         // Their default action would leave the secrets in the directory.
         let mut signals = TerminationSignals::install();
         let directory = private_directory().map_err(EditError::Write)?;
@@ -92,10 +101,19 @@ impl Edit {
         let context = api.context().name.clone();
         let kept = |directory: tempfile::TempDir, error: String, exit_code| {
             let path = directory.keep().display().to_string();
-            let command = options.command_line(&context, &path);
+            let command = match targets.first() {
+                None => options.command_line(&context, &path),
+                Some(node) => options
+                    .command_line(&context, &paths[0].display().to_string())
+                    .replacen("config apply", &format!("apply-config -n {}", node.name), 1),
+            };
             EditError::Kept { error, path, command, exit_code }
         };
-        let edited = match files::read_checked(directory.path()) {
+        let edited = match targets.first() {
+            Some(node) => machine::with_document(&before, node, &paths[0]),
+            None => files::read_checked(directory.path()).map_err(Into::into),
+        };
+        let edited = match edited {
             Ok(edited) => edited,
             Err(error) => return Err(kept(directory, error.to_string(), error.exit_code()).into()),
         };
@@ -106,10 +124,10 @@ impl Edit {
                 let error = format!("interrupted by {signal}; `musterctl config history` shows whether it was applied");
                 return Err(kept(directory, error, ExitCode::Failed).into());
             }
-            applied = apply(api, files_to_apply(before, edited), &options) => applied,
+            applied = review_and_apply(api, files_to_apply(before, edited), &options) => applied,
         };
         match applied {
-            Ok(applied) => applied.show(out),
+            Ok(applied) => applied.finish(api, &options, out).await,
             Err(error) => Err(kept(directory, error.to_string(), error.exit_code()).into()),
         }
     }
@@ -180,6 +198,7 @@ mod tests {
             dry_run: true,
             trial: Some(std::time::Duration::from_mins(5)),
             message: "Ann's".to_owned(),
+            ..ApplyOptions::default()
         };
         let expected = "musterctl config apply -f '/a b' --context 'demo' --if-version 3 --dry-run --try 300s \
                         --message='Ann'\\''s'";

@@ -3,7 +3,7 @@
 use muster_config::ReleaseTrust;
 use serde_json::Value;
 
-use super::apply::ApplyOptions;
+use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
 use super::{history, patch};
 use crate::cli::failure::CommandFailure;
@@ -18,7 +18,7 @@ pub(crate) async fn release_trust(api: &mut ApiClient) -> Result<ReleaseTrust, C
         files.iter().map(|file| &file["cluster"]["releases"][name]).find(|value| !value.is_null())
     };
     let keys = field("keys").and_then(Value::as_array).into_iter().flatten();
-    let threshold = field("threshold").and_then(Value::as_u64).and_then(|n| n.try_into().ok());
+    let threshold = field("threshold").and_then(|n| n.to_string().trim_matches('"').parse().ok());
     Ok(ReleaseTrust {
         keys: keys.filter_map(Value::as_str).map(str::to_owned).collect(),
         threshold: threshold.unwrap_or(1),
@@ -39,6 +39,8 @@ pub(crate) async fn patch_with_message(
     message: &str,
 ) -> Result<(), CommandFailure> {
     let message = message.to_owned();
-    let options = ApplyOptions { if_version: None, dry_run: false, trial: None, message };
-    patch::apply_patch(api, values, options).await.map(drop)
+    let options = ApplyOptions { message, ..ApplyOptions::default() };
+    let (files, options) = patch::patched(api, &[values.to_owned()], options).await?;
+    apply(api, files, &options).await?;
+    Ok(())
 }

@@ -9,16 +9,18 @@ mod files;
 mod for_releases;
 mod history;
 mod import;
+mod machine;
 mod patch;
 mod rollout;
 mod schema;
 mod show;
 mod status;
+mod talos;
 mod validate;
 
 use clap::Subcommand;
 
-pub(crate) use self::apply::Apply;
+pub(crate) use self::apply::{Apply, ApplyOptions, apply_path};
 use self::apply::{Confirm, Rollback};
 use self::diff::Diff;
 use self::edit::Edit;
@@ -26,11 +28,13 @@ pub(crate) use self::explain::Explain;
 pub(crate) use self::for_releases::{has_version_with_message, patch_with_message, release_trust};
 use self::history::History;
 use self::import::Import;
+pub(crate) use self::machine::{PatchMachine, apply_to_members};
 use self::patch::Patch;
 use self::rollout::Rollout;
 use self::schema::Schema;
 pub(crate) use self::show::Get;
 use self::status::Status;
+pub(crate) use self::talos::layer::Layer;
 use self::validate::Validate;
 use super::failure::CommandFailure;
 use crate::client::ApiClient;
@@ -58,7 +62,7 @@ pub(crate) enum ConfigCommand {
 impl ConfigCommand {
     /// Returns true if `--node` applies to this command.
     pub(super) fn takes_node(&self) -> bool {
-        matches!(self, Self::Get(_) | Self::Rollout(_))
+        matches!(self, Self::Get(_) | Self::Edit(_) | Self::Rollout(_))
     }
 
     /// `api` connects to the cluster. Some commands need none.

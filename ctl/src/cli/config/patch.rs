@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::{ClusterConfig, ConfigError, merge_patch};
+use muster_config::{ClusterConfig, ConfigError, SourceNode, merge_patch};
+use muster_types::ConfigFiles;
 
-use super::apply::{Applied, ApplyOptions, apply};
+use super::apply::{ApplyOptions, review_and_apply};
 use super::fetch::{Secrets, fetch};
-use super::files::{self, ConfigInputError, STDIN, read_text};
+use super::files::{self, BLANK_REMOVES, ConfigInputError, read_text};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
-use crate::output::Printer;
+use crate::output::{Printer, print_notice};
 
 /// Change some values of the configuration, and keep the others and the comments
 #[derive(Debug, Args)]
@@ -20,9 +21,10 @@ use crate::output::Printer;
     musterctl config patch -f patch.yaml --try 5m")]
 #[group(id = "change", required = true, multiple = false, args = ["values", "file"])]
 pub(crate) struct Patch {
-    /// New values, as YAML, JSON or @FILE (JSON merge patch: mappings are merged, lists are replaced, null removes)
+    /// New values, as YAML, JSON or @FILE (JSON merge patch: mappings are merged, lists are replaced, null removes);
+    /// may be repeated
     #[arg(short = 'p', long = "patch", value_name = "YAML", allow_hyphen_values = true)]
-    values: Option<String>,
+    values: Vec<String>,
     /// File with them, or - for standard input
     #[arg(short, long, value_name = "PATH")]
     file: Option<PathBuf>,
@@ -48,30 +50,52 @@ impl Patch {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let Self { values, file, options } = self;
-        let patch = match (values, file) {
-            (Some(values), _) => match values.strip_prefix('@') {
-                Some(file) => read_text(Path::new(file))?,
-                None => values,
-            },
-            (None, file) => read_text(&file.unwrap_or_else(|| STDIN.into()))?,
+        let read = |text: String| match text.strip_prefix('@') {
+            Some(file) => read_text(Path::new(file)),
+            None => Ok(text),
         };
-        apply_patch(api, &patch, options).await?.show(out)
+        let mut patches = values.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        patches.extend(file.as_deref().map(read_text).transpose()?);
+        for document in
+            patches.iter().flat_map(|text| SourceNode::read_all("patch", text)).flatten()
+        {
+            for place in document.blanks() {
+                print_notice(&format!("{place} {BLANK_REMOVES}"));
+            }
+        }
+        let (files, options) = patched(api, &patches, options).await?;
+        review_and_apply(api, files, &options).await?.finish(api, &options, out).await
     }
 }
 
-pub(super) async fn apply_patch(
+/// Returns the current files with the patches, and the options to apply them with.
+pub(super) async fn patched(
     api: &mut ApiClient,
-    patch: &str,
+    patches: &[String],
     options: ApplyOptions,
-) -> Result<Applied, CommandFailure> {
+) -> Result<(ConfigFiles, ApplyOptions), CommandFailure> {
+    let (mut files, options) = base(api, options).await?;
+    for patch in patches {
+        files = merge_patch(&files, patch).map_err(PatchError)?;
+    }
+    Ok((checked(files)?, options))
+}
+
+/// Returns the files that a change begins with, and options that fail if another version comes between.
+pub(super) async fn base(
+    api: &mut ApiClient,
+    options: ApplyOptions,
+) -> Result<(ConfigFiles, ApplyOptions), CommandFailure> {
     let what = "read the configuration";
     let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
     let options = options.based_on(&current)?;
-    let patched = merge_patch(&files::from_messages(current.files), patch);
-    let patched = patched.map_err(PatchError)?;
+    Ok((files::from_messages(current.files), options))
+}
+
+pub(super) fn checked(patched: ConfigFiles) -> Result<ConfigFiles, ConfigInputError> {
     if let Err(mut error) = ClusterConfig::parse(&patched) {
         error.0.iter_mut().for_each(|(name, _)| name.insert_str(0, "patched "));
-        return Err(ConfigInputError::Invalid(error).into());
+        return Err(ConfigInputError::Invalid(error));
     }
-    Ok(apply(api, patched, &options).await?)
+    Ok(patched)
 }

@@ -6,13 +6,15 @@ use clap::Args;
 use muster_messages::operator::{EffectiveConfigReply, EffectiveConfigRequest};
 use muster_types::ConfigFiles;
 use serde::Serialize;
+use serde_json::Value;
 
 use super::fetch::{Secrets, fetch};
-use super::{apply, files};
+use super::talos::merge::yaml;
+use super::{apply, files, machine};
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::output::{Printer, Render, is_terminal};
 
 /// Show the configuration, or with --node the settings of one node
@@ -34,9 +36,17 @@ pub(crate) struct Get {
     /// Show comments and values that may be secrets too; only for admins, and audited
     #[arg(long)]
     show_secrets: bool,
+    /// Show the settings of a node as one document.
+    #[arg(skip)]
+    is_document: bool,
 }
 
 impl Get {
+    /// Returns the command `get machineconfig`.
+    pub(crate) fn of_machine(self) -> Self {
+        Self { is_document: true, ..self }
+    }
+
     pub(super) async fn run(
         self,
         api: &mut ApiClient,
@@ -44,10 +54,11 @@ impl Get {
     ) -> Result<(), CommandFailure> {
         let what = "read the configuration";
         let version = self.version.or(self.numbered).unwrap_or(0);
-        if self.effective || api.has_target_node() {
+        // Without a node, `--show-secrets` shows the files for `config apply`.
+        if self.effective || api.has_target_node() || self.is_document && !self.show_secrets {
             let (message, is_one) = (
                 EffectiveConfigRequest { show_secrets: self.show_secrets, version },
-                api.names_one_node(),
+                api.names_one_node() || !api.has_target_node(),
             );
             let answers = api
                 .on_each_node(what, async |api| {
@@ -62,10 +73,15 @@ impl Get {
                     .invalid_reply("it is too old to show the settings of an earlier version")
                     .into());
             }
-            return show_answers(answers, out, |answers| NodesView {
-                is_one,
-                nodes: answers.into_iter().map(|(_, reply)| reply.into()).collect(),
-            });
+            let mut view = NodesView { is_one, config: None, nodes: Vec::new() };
+            view.nodes.extend(answers.answers.iter().map(|(_, reply)| reply.clone().into()));
+            if self.is_document {
+                view.add_documents(api, Secrets::of_option(self.show_secrets)).await?;
+                if self.show_secrets && is_one && out.is_table() && !is_terminal() {
+                    return Ok(out.raw(format!("{}\n", view.text()).as_bytes())?);
+                }
+            }
+            return show_answers(answers, out, |_| view);
         }
         let secrets = Secrets::of_option(self.show_secrets);
         let revision = fetch(api, what, version, secrets).await?;
@@ -124,17 +140,24 @@ struct NodeView {
     node: String,
     version: u64,
     settings: BTreeMap<String, String>,
+    /// The same as one document, as `apply-config` takes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spec: Option<Value>,
 }
 
 impl From<EffectiveConfigReply> for NodeView {
     fn from(reply: EffectiveConfigReply) -> Self {
         let settings = reply.values.into_iter().map(|value| (value.path, value.value)).collect();
-        Self { node: reply.node, version: reply.version, settings }
+        Self { node: reply.node, version: reply.version, settings, spec: None }
     }
 }
 
 impl Render for NodeView {
     fn text(&self) -> String {
+        if let Some(spec) = &self.spec {
+            let text = yaml(spec);
+            return format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text));
+        }
         let setting = |(path, value): (&String, &String)| match value.split_once('\n') {
             None => format!("{path}: {value}"),
             Some(_) => format!("{path}:\n  {}", value.trim_end().replace('\n', "\n  ")),
@@ -143,8 +166,8 @@ impl Render for NodeView {
     }
 
     fn prose(&self) -> String {
-        let Self { node, version, settings } = self;
-        if settings.is_empty() {
+        let Self { node, version, settings, spec } = self;
+        if settings.is_empty() && spec.is_none() {
             format!("Version {version} has no settings for {node}.")
         } else {
             String::new()
@@ -157,7 +180,32 @@ struct NodesView {
     /// The command line names the only node.
     #[serde(skip)]
     is_one: bool,
+    /// The files from which the documents are computed.
+    #[serde(flatten)]
+    config: Option<ConfigView>,
     nodes: Vec<NodeView>,
+}
+
+impl NodesView {
+    async fn add_documents(
+        &mut self,
+        api: &mut ApiClient,
+        secrets: Secrets,
+    ) -> Result<(), CallError> {
+        let Some(version) = self.nodes.iter().map(|node| node.version).max() else { return Ok(()) };
+        let files = files::from_messages(
+            fetch(api, "read the configuration", version, secrets).await?.files,
+        );
+        for target in machine::targets(api).await? {
+            let node = self.nodes.iter_mut().find(|node| node.node == target.name.to_string());
+            if let Some(node) = node {
+                node.spec = Some(target.document(&files));
+            }
+        }
+        self.config =
+            Some(ConfigView { is_redacted: secrets == Secrets::Redacted, version, files });
+        Ok(())
+    }
 }
 
 impl Render for NodesView {

@@ -1,18 +1,25 @@
 //! `config status`: which node has applied the configuration, and what it could not do.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use clap::Args;
 use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
 use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::watch::Watch;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Printer, Render, or_dash, table};
 
 /// Remark on a unit that waits for its restart.
 const RESTART_PENDING: &str = "runs with earlier flags until `musterctl config rollout`";
+
+/// Interval at which `--wait` asks.
+const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Show which nodes have applied the current version, and which settings they could not make
 #[derive(Debug, Args)]
@@ -38,6 +45,69 @@ pub(super) async fn fetch_status(api: &mut ApiClient) -> Result<ConfigStatusRepl
         client.config_status(request).await
     })
     .await
+}
+
+/// Reason why the nodes have not converged.
+#[derive(Debug, thiserror::Error)]
+enum WaitError {
+    #[error(
+        "version {0} is current, but not every node could apply it\n{1}\ntry: musterctl config rollback VERSION"
+    )]
+    Problems(u64, String),
+    #[error(
+        "version {0} is current, but not every node has applied it in time\n{1}\ntry: musterctl config status"
+    )]
+    Late(u64, String),
+    #[error(
+        "version {0} was replaced before every node had applied it\ntry: musterctl config history"
+    )]
+    Replaced(u64),
+}
+
+impl CommandError for WaitError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Problems(..) | Self::Replaced(_) => ExitCode::Failed,
+            Self::Late(..) => ExitCode::NotReady,
+        }
+    }
+}
+
+/// Waits until every node has made the settings of a version. A unit that waits for its restart is no obstacle.
+pub(super) async fn wait_until_applied(
+    api: &mut ApiClient,
+    version: u64,
+    limit: Duration,
+) -> Result<(), CommandFailure> {
+    let deadline = Instant::now() + limit;
+    api.set_timeout(CALL_TIMEOUT);
+    // In a large cluster, one reply may not cover all nodes.
+    let mut done = BTreeSet::new();
+    loop {
+        let reply = fetch_status(api).await;
+        let is_late = Instant::now() >= deadline;
+        match reply {
+            Err(error) if is_late || error.is_final_answer() => return Err(error.into()),
+            Err(_) => {}
+            Ok(reply) if reply.version > version => return Err(WaitError::Replaced(version).into()),
+            Ok(reply) => {
+                let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, version));
+                let (applied, mut left): (Vec<_>, Vec<_>) =
+                    nodes.partition(|node| matches!(node.state, "applied" | "restart-pending"));
+                done.extend(applied.into_iter().map(|node| node.node));
+                left.retain(|node| !done.contains(&node.node));
+                let lines: Vec<_> = left.iter().map(NodeView::line).collect();
+                if left.is_empty() {
+                    return Ok(());
+                } else if left.iter().any(|node| node.state == "problems") {
+                    return Err(WaitError::Problems(version, lines.join("\n")).into());
+                } else if is_late {
+                    return Err(WaitError::Late(version, lines.join("\n")).into());
+                }
+            }
+        }
+        sleep(WAIT_INTERVAL).await;
+    }
 }
 
 async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
@@ -73,6 +143,12 @@ struct NodeView {
 }
 
 impl NodeView {
+    fn line(&self) -> String {
+        let why =
+            if self.problems.is_empty() { self.state.to_owned() } else { self.problems.join("; ") };
+        format!("{}: {why}", self.node)
+    }
+
     fn new(status: NodeConfigStatus, current: u64) -> Self {
         let NodeConfigStatus {
             node,

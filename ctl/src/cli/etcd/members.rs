@@ -5,7 +5,7 @@ use muster_messages::operator::{EtcdMember, EtcdMembersReply, EtcdMembersRequest
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::output::{Printer, Render, or_dash, table};
 
 /// List etcd's members, as etcd itself reports them
@@ -18,18 +18,19 @@ impl Members {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let what = "list etcd's members";
-        let EtcdMembersReply { members } = api
-            .call(
-                CallIdempotency::Idempotent,
-                what,
-                EtcdMembersRequest {},
-                async |client, request| client.etcd_members(request).await,
-            )
-            .await?;
-        let members = members.into_iter().map(MemberView::from).collect();
+        let members = fetch(api).await?.into_iter().map(MemberView::from).collect();
         Ok(out.show(&MembersView { members })?)
     }
+}
+
+pub(super) async fn fetch(api: &mut ApiClient) -> Result<Vec<EtcdMember>, CallError> {
+    let what = "list etcd's members";
+    let EtcdMembersReply { members } = api
+        .call(CallIdempotency::Idempotent, what, EtcdMembersRequest {}, async |client, request| {
+            client.etcd_members(request).await
+        })
+        .await?;
+    Ok(members)
 }
 
 #[derive(Debug, Serialize)]

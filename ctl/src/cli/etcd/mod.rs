@@ -6,6 +6,7 @@ mod defrag;
 mod error;
 mod forfeit;
 mod members;
+mod remove_member;
 mod restore;
 mod restore_view;
 mod saved;
@@ -25,6 +26,9 @@ use crate::output::Printer;
 pub(crate) enum EtcdCommand {
     #[command(after_help = "Examples:\n  musterctl etcd members")]
     Members(members::Members),
+    /// Remove the node of a member of etcd from the cluster, as `node remove` does
+    #[command(after_help = "Examples:\n  musterctl etcd remove-member 8e9e05c52164694d")]
+    RemoveMember(remove_member::RemoveMember),
     #[command(after_help = "Examples:\n  musterctl etcd status")]
     Status(status::Status),
     Snapshot(snapshot::Snapshot),
@@ -50,9 +54,11 @@ impl EtcdCommand {
             | Self::Restore(_)
             | Self::Defrag(_)
             | Self::ForfeitLeadership(_) => true,
-            Self::Members(_) | Self::Snapshots(_) | Self::Alarms(_) | Self::ClientConfig(_) => {
-                false
-            }
+            Self::Members(_)
+            | Self::RemoveMember(_)
+            | Self::Snapshots(_)
+            | Self::Alarms(_)
+            | Self::ClientConfig(_) => false,
         }
     }
 
@@ -64,6 +70,7 @@ impl EtcdCommand {
     ) -> Result<(), CommandFailure> {
         match self {
             Self::Members(members) => members.run(api, out).await,
+            Self::RemoveMember(remove) => remove.run(api, out).await,
             Self::Status(status) => status.run(api, out).await,
             Self::Snapshot(snapshot) => snapshot.run(api, out).await,
             Self::Restore(restore) => Box::pin(restore.run(api, timeout, out)).await,

@@ -1,6 +1,6 @@
 //! `reboot`, `shutdown` and `reset`: rollouts that drain nodes and then call the drivers of their machines.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use muster_messages::operator::disruption::{Kind, Reboot, Reset, Shutdown};
 
 use super::start::{DrainPolicy, Start};
@@ -65,6 +65,16 @@ impl CommandError for SelectionError {
 }
 
 impl PowerCommand {
+    /// Returns `reboot` without options.
+    pub(crate) fn plain_reboot() -> Self {
+        #[derive(Parser)]
+        struct Line {
+            #[command(subcommand)]
+            command: PowerCommand,
+        }
+        Line::parse_from(["musterctl", "reboot"]).command
+    }
+
     pub(crate) async fn run(
         self,
         api: &mut ApiClient,

@@ -6,6 +6,7 @@ use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::convert::Machine;
 use super::render::cluster_file;
+use crate::cli::config::talos::layer::Layer;
 
 const SEED: &str = "machine:
   type: worker
@@ -25,13 +26,22 @@ cluster: {network: {podSubnets: [10.1.0.0/16]}}
 {kind: HostnameConfig, hostname: w.example.com}
 ---
 {kind: VolumeConfig}
+---
+{kind: LinkConfig, name: eth0}
+---
+[{op: add, path: /machine/nodeLabels/a, value: b}]
 ";
+
+fn convert(file: &str, text: &str) -> Result<Machine, String> {
+    let layer = Layer::parse(file, text).map_err(|error| error.to_string())?;
+    Machine::convert(file, &[&layer], UNIX_EPOCH)
+}
 
 #[test]
 fn talos_document() {
     target("talos_document").seeds([SEED.as_bytes().to_vec()]).memory(16 << 20, 1024).run(
         |bytes| {
-            let converted = Machine::convert("file", &String::from_utf8_lossy(bytes), UNIX_EPOCH);
+            let converted = convert("file", &String::from_utf8_lossy(bytes));
             converted
                 .and_then(|machine| cluster_file(&[machine], true))
                 .map_or_else(refused, |_| FuzzVerdict::Accepted)
@@ -41,7 +51,7 @@ fn talos_document() {
 
 #[test]
 fn each_field_is_converted_or_reported() {
-    let machine = Machine::convert("file", SEED, UNIX_EPOCH).unwrap();
+    let machine = convert("file", SEED).unwrap();
     let left = machine.findings.iter().filter(|finding| finding.result != "converted");
     let mut left: Vec<_> = left.map(|finding| finding.path.as_str()).collect();
     left.sort_unstable();
@@ -56,9 +66,7 @@ fn each_field_is_converted_or_reported() {
         ]
     );
     assert!(!format!("{:?}", machine.findings).contains("hunter2"));
-    let of_role =
-        Machine::convert("role", "machine: {type: worker, sysctls: {vm.a: b}}", UNIX_EPOCH)
-            .unwrap();
+    let of_role = convert("role", "machine: {type: worker, sysctls: {vm.a: b}}").unwrap();
     let files = [("a".to_owned(), cluster_file(&[machine, of_role], true).unwrap())].into();
     let settings = muster_config::ClusterConfig::parse(&files)
         .unwrap()
@@ -71,14 +79,63 @@ fn each_field_is_converted_or_reported() {
 #[test]
 fn a_syntax_error_names_an_invisible_character() {
     let text = SEED.replace("type: worker", "type:\u{a0}worker");
-    let error = Machine::convert("file", &text, UNIX_EPOCH).map(drop).unwrap_err();
+    let error = convert("file", &text).map(drop).unwrap_err();
     assert!(error.ends_with("; line 2 has a no-break space (U+00A0)"), "{error}");
 }
 
 /// The bug: the label `010` became `8`.
 #[test]
-fn a_number_is_converted_only_as_it_is_written() {
+fn a_number_is_converted_as_it_is_written() {
     let text = "machine: {type: worker, nodeLabels: {a: 010, b: 0x1f, c: 1.10, 'd': 8, e: '010', f: True, g: }}";
-    let machine = Machine::convert("file", text, UNIX_EPOCH).unwrap();
-    assert_eq!(machine.own["machine.nodeLabels"], serde_json::json!({"d": 8, "e": "010"}));
+    let machine = convert("file", text).unwrap();
+    assert_eq!(
+        machine.own["machine.nodeLabels"],
+        serde_json::json!({"a": "010", "b": "0x1f", "c": "1.10", "d": 8, "e": "010", "f": "True"})
+    );
+    assert!(machine.findings.iter().any(|one| one.is_loss() && one.path.ends_with(".g")));
+}
+
+#[test]
+fn the_documents_of_talos_1_14_have_the_same_result_as_the_single_one() {
+    let single = "
+machine:
+  type: controlplane
+  sysctls: {net.core.somaxconn: '3000'}
+  nodeLabels: {zone: a}
+  kubelet: {extraArgs: {max-pods: '200'}, nodeIP: {validSubnets: [192.0.2.0/24]}}
+  registries: {mirrors: {registry.example: {endpoints: ['https://mirror.example']}}}
+  files: [{op: create, path: /etc/a.conf, content: a, permissions: 416}]
+cluster:
+  clusterName: orchard
+  controlPlane: {endpoint: 'https://api.example:6443'}
+  network: {podSubnets: [10.61.0.0/16], cni: {name: flannel}}
+  proxy: {disabled: true}
+  allowSchedulingOnControlPlanes: False
+  secretboxEncryptionSecret: c2VjcmV0
+  inlineManifests: [{name: a, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}]";
+    let separate = [
+        "machine: {type: controlplane}",
+        "{kind: SysctlConfig, params: {net.core.somaxconn: '3000'}}",
+        "{kind: KubeNodeConfig, labels: {zone: a}, nodeIP: {validSubnets: [192.0.2.0/24]},
+          taints: {node-role.kubernetes.io/control-plane: NoSchedule}}",
+        "{kind: KubeletConfig, extraArgs: {max-pods: '200'}}",
+        "{kind: RegistryMirrorConfig, name: registry.example, endpoints: [{url: 'https://mirror.example'}]}",
+        "{kind: EtcFileConfig, name: a.conf, contents: a, mode: '0640'}",
+        "{kind: KubeClusterConfig, clusterName: orchard, endpoint: 'https://api.example:6443'}",
+        "{kind: KubeNetworkConfig, podSubnets: [10.61.0.0/16]}",
+        "{kind: KubeFlannelCNIConfig}",
+        "{kind: KubeProxyConfig, enabled: false}",
+        "{kind: KubeEtcdEncryptionConfig, config: {resources: [{resources: [secrets],
+          providers: [{secretbox: {keys: [{name: key2, secret: c2VjcmV0}]}}]}]}}",
+        "{kind: KubeInlineManifestConfig, name: a, manifest: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}",
+    ];
+    let [single, separate] = [single, &separate.join("\n---\n")].map(|text| {
+        let Machine { birth, local, shared, own, hosts, findings, .. } =
+            convert("a", text).unwrap();
+        assert!(!findings.iter().any(|one| one.is_loss()), "{findings:?}");
+        (birth, local, shared, own, hosts)
+    });
+    assert_eq!(single, separate);
+    assert_eq!(single.1["machine.network.subnets"], serde_json::json!(["192.0.2.0/24"]));
+    assert_eq!((single.0.len(), single.2.len(), single.3.len()), (5, 2, 5));
 }

@@ -3,32 +3,46 @@
 mod convert;
 #[cfg(test)]
 mod fuzz;
+mod layout;
 mod render;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_config::MAX_BYTES;
 use muster_types::{NodeName, Role};
 use serde::Serialize;
 
-use self::convert::{Finding, Machine};
+use self::layout::Patches;
+use super::talos::finding::Finding;
+use super::talos::layer::Layer;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::init::{InitOptions, InitView};
 use crate::cli::parse;
+use crate::clock;
 use crate::context::ContextStore;
 use crate::output::{Printer, Render, table};
-use crate::{clock, files};
 
 /// Write the files of a new cluster from machine documents of Talos, and report on each field
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl config import controlplane.yaml worker.yaml --kubernetes /opt/kubernetes\n  \
-    musterctl config import node-01.yaml node-02.yaml node-03.yaml --static 10.0.0.11")]
+    musterctl config import node-01.yaml node-02.yaml node-03.yaml --static 10.0.0.11\n  \
+    musterctl config import controlplane.yaml nodes -p @common.yaml    a base, a patch per node, and one for all")]
 pub(crate) struct Import {
-    /// Documents. One with a host name describes that node, any other every node of its type
+    /// Files or directories. A file with a host name describes that node, any other every node of its type; one
+    /// without a type is a patch
     #[arg(value_name = "FILE", required = true, value_parser = parse::path)]
     files: Vec<PathBuf>,
+    /// Patch for all machines, or @FILE; may be repeated
+    #[arg(short = 'p', long, value_name = "PATCH", allow_hyphen_values = true)]
+    config_patch: Vec<String>,
+    /// The same, for control-plane machines
+    #[arg(long, value_name = "PATCH", allow_hyphen_values = true)]
+    config_patch_control_plane: Vec<String>,
+    /// The same, for workers
+    #[arg(long, value_name = "PATCH", allow_hyphen_values = true)]
+    config_patch_worker: Vec<String>,
     /// Cluster name [default: cluster.clusterName]
     #[arg(long, value_name = "NAME", value_parser = parse::cluster_name)]
     name: Option<NodeName>,
@@ -55,17 +69,13 @@ impl Import {
         endpoints: &[String],
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let (mut machines, mut mistakes) = (Vec::new(), Vec::new());
-        for path in &self.files {
-            let file = path.display().to_string();
-            match Machine::convert(&file, &files::read(path, MAX_BYTES)?, clock::now()) {
-                Ok(machine) => machines.push(machine),
-                Err(why) => mistakes.push(format!("{file}: {why}")),
-            }
-        }
-        if !mistakes.is_empty() {
-            return Err(ImportError(mistakes.join("\n")).into());
-        }
+        let patches = Patches {
+            all: Layer::of_arguments(&self.config_patch)?,
+            control_plane: Layer::of_arguments(&self.config_patch_control_plane)?,
+            worker: Layer::of_arguments(&self.config_patch_worker)?,
+        };
+        let files = layout::read(&self.files)?;
+        let machines = layout::machines(&files, &patches, clock::now()).map_err(ImportError)?;
         let mut birth = render::agreed(&machines, |machine| &machine.birth).map_err(ImportError)?;
         let has_kubernetes = self.options.kubernetes.is_some();
         let settings = render::cluster_file(&machines, has_kubernetes).map_err(ImportError)?;
@@ -88,16 +98,14 @@ impl Import {
             &ContextStore::of_user()?,
             endpoints,
             |plan| {
-                let mut documents = render::node_files(&plan.document()?, &birth)?;
+                let mut documents = render::node_files(&plan.document()?, &birth, &machines)?;
                 documents.push((super::files::SINGLE_FILE, settings.into()));
                 Ok(documents)
             },
         )?;
-        let view = Imported {
-            cluster,
-            founders,
-            fields: machines.into_iter().flat_map(|machine| machine.findings).collect(),
-        };
+        // A base has the same findings for each of its nodes.
+        let fields: BTreeSet<_> = machines.into_iter().flat_map(|one| one.findings).collect();
+        let view = Imported { cluster, founders, fields };
         out.show(&view)?;
         if !has_kubernetes {
             out.note("\nWithout --kubernetes DIR it runs no Kubernetes, and those settings have no effect.");
@@ -113,24 +121,22 @@ struct Imported {
     cluster: InitView,
     #[serde(skip)]
     founders: u8,
-    fields: Vec<Finding>,
+    fields: BTreeSet<Finding>,
 }
 
 impl Render for Imported {
     fn text(&self) -> String {
-        let rows = self
-            .fields
-            .iter()
-            .map(|one| [&one.file, &one.path, one.result, &one.remark].map(str::to_owned));
+        let rows = self.fields.iter().map(|one| {
+            [format!("{}:{}", one.file, one.line).as_str(), &one.path, one.result, &one.remark]
+                .map(str::to_owned)
+        });
         table(["FILE", "FIELD", "RESULT", "REMARK"], rows)
     }
 
     fn prose(&self) -> String {
         let (directory, founders) = (self.cluster.directory.display(), self.founders);
-        let (all, lost) = (
-            self.fields.len(),
-            self.fields.iter().filter(|one| one.result == convert::NOT_CONVERTED).count(),
-        );
+        let (all, lost) =
+            (self.fields.len(), self.fields.iter().filter(|one| one.is_loss()).count());
         format!(
             "{lost} of {all} fields could not be converted.\n\
              Wrote a new cluster to {directory}; {founders} of its control-plane nodes will be its founders.\n\nNext:\n  \

@@ -6,7 +6,9 @@ use muster_config::{ClusterConfig, ConfigDocument, ConfigError};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::convert::{CERT_SANS, Fields, Machine, nest};
+use super::convert::{CERT_SANS, HOSTNAME, Machine, SCHEDULING};
+use crate::cli::config::talos::merge::{difference, yaml};
+use crate::cli::config::talos::settings::{Fields, nest};
 use crate::cli::init::{GeneratedFiles, NODE_FILE};
 
 /// Returns the fields of all machines. Fails if two differ in one.
@@ -33,49 +35,64 @@ pub(super) fn cluster_file(machines: &[Machine], has_kubernetes: bool) -> Result
     let mut fields = agreed(machines, |machine| &machine.shared)?;
     // The default of Talos is the opposite of Muster's.
     if has_kubernetes {
-        fields.entry("cluster.allowSchedulingOnControlPlanes".to_owned()).or_insert(false.into());
+        fields.entry(SCHEDULING.to_owned()).or_insert(false.into());
     }
     let hosts: BTreeSet<_> =
         machines.iter().flat_map(|machine| &machine.hosts).filter_map(Value::as_str).collect();
     fields.insert(CERT_SANS.to_owned(), json!(hosts));
-    let mut sorted: Vec<_> = machines.iter().collect();
-    sorted.sort_by_key(|machine| machine.name.is_some());
-    let (mut patches, mut seen) = (Vec::new(), BTreeSet::new());
-    for Machine { file, name, role, own, .. } in sorted {
-        let selector =
-            name.as_ref().map_or(json!({"role": role.to_string()}), |name| json!({"name": name}));
-        if !seen.insert(selector.to_string()) {
-            return Err(format!(
-                "{file}: describes the same nodes as another document; set machine.network.hostname"
-            ));
-        }
-        let mut patch = nest(json!({}), own);
-        if let Some(of_role) =
-            machines.iter().find(|other| other.name.is_none() && other.role == *role)
-        {
-            remove_inherited(&mut patch, &nest(json!({}), &of_role.own));
-        }
-        patches.extend((patch != json!({})).then(|| json!({"match": selector, "patch": patch})));
+    let mut seen = BTreeSet::new();
+    if let Some(second) = machines.iter().find(|one| !seen.insert(selector(one).to_string())) {
+        return Err(format!(
+            "{}: describes the same nodes as another document; set {HOSTNAME}",
+            second.file
+        ));
     }
+    let patches = patches(machines, |machine| &machine.own);
     let text = yaml(&nest(json!({"patches": patches}), &fields));
     ClusterConfig::parse(&[("cluster.yaml".to_owned(), text.clone())].into())
         .map_err(|error| error.to_string())?;
     Ok(text)
 }
 
-/// Lets a patch remove what only the one before it has. A document of Talos is complete by itself.
-fn remove_inherited(patch: &mut Value, inherited: &Value) {
-    let (Value::Object(own), Value::Object(inherited)) = (patch, inherited) else { return };
-    for (key, value) in inherited {
-        remove_inherited(own.entry(key).or_insert(Value::Null), value);
-    }
+fn selector(machine: &Machine) -> Value {
+    let of_role = json!({"role": machine.role.to_string()});
+    machine.name.as_ref().map_or(of_role, |name| json!({"name": name}))
+}
+
+/// Returns the patches of the roles, then those of the nodes with their differences from the role's.
+fn patches(machines: &[Machine], fields: impl Fn(&Machine) -> &Fields) -> Vec<Value> {
+    let document = |machine: &Machine| nest(json!({}), fields(machine));
+    let (named, roles): (Vec<_>, Vec<_>) = machines.iter().partition(|one| one.name.is_some());
+    let patch = |machine: &&Machine| {
+        let of_role = roles.iter().find(|one| machine.name.is_some() && one.role == machine.role);
+        let mut own = document(machine);
+        // Null in its place would remove what the documents have for all nodes.
+        own["machine"]["network"] = own["machine"].get("network").cloned().unwrap_or(json!({}));
+        let patch = difference(&of_role.map_or(json!({}), |one| document(one)), &own)?;
+        Some(json!({"match": selector(machine), "patch": patch}))
+    };
+    roles.iter().chain(&named).filter_map(patch).collect()
+}
+
+/// Returns the patch that gives a machine its name, if its document selects an interface by one MAC address.
+fn name_by_mac(machine: &Machine) -> Option<Value> {
+    let links = machine.local.get("machine.network.interfaces")?.as_array()?;
+    let mac = links.iter().find_map(|link| link["deviceSelector"]["hardwareAddr"].as_str());
+    let mac = mac.filter(|mac| !mac.contains(['*', '?']))?.to_lowercase();
+    let name = [(HOSTNAME.to_owned(), json!(machine.name.as_ref()?))].into();
+    Some(json!({"match": {"mac": mac}, "patch": nest(json!({}), &name)}))
 }
 
 /// Returns the files of both roles, from the one that `init` would write. That of workers has no key.
-pub(super) fn node_files(template: &str, birth: &Fields) -> Result<GeneratedFiles, ConfigError> {
+pub(super) fn node_files(
+    template: &str,
+    birth: &Fields,
+    machines: &[Machine],
+) -> Result<GeneratedFiles, ConfigError> {
     let mut control_plane =
         nest(serde_saphyr::from_str(template).expect("the template was checked"), birth);
-    control_plane["patches"] = json!([]);
+    let names = machines.iter().filter_map(name_by_mac);
+    control_plane["patches"] = names.chain(patches(machines, |machine| &machine.local)).collect();
     let mut worker = control_plane.clone();
     worker["machine"]["type"] = "worker".into();
     for section in ["machine", "cluster"] {
@@ -89,8 +106,4 @@ pub(super) fn node_files(template: &str, birth: &Fields) -> Result<GeneratedFile
         ConfigDocument::parse_without_token(&text).map(|_| (name, text))
     };
     [(NODE_FILE, control_plane), ("worker.yaml", worker)].into_iter().map(check).collect()
-}
-
-fn yaml(document: &Value) -> String {
-    serde_saphyr::to_string(document).expect("a JSON value has text keys")
 }

@@ -1,0 +1,375 @@
+//! The configuration as talosctl has it, with one document for each node: `patch machineconfig`, and `apply-config`
+//! on members. A change of `machine` is stored as the node's own patch, one of `cluster` for all nodes.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_config::{
+    NodeDocument, SourceNode, SourcePlace, merge_patch, set_node_patch, shared_document,
+};
+use muster_messages::hello::NodeRole;
+use muster_messages::operator::Member;
+use muster_types::{ConfigFiles, NodeName, Role};
+use serde_json::{Value, json};
+
+use super::apply::{ApplyOptions, review_and_apply};
+use super::patch::{base, checked};
+use super::talos::documents::role_of;
+use super::talos::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
+use super::talos::layer::{Layer, LayerError, apply_layers};
+use super::talos::merge::{difference, merge, yaml};
+use super::talos::settings::{self, nest};
+use crate::cli::failure::CommandFailure;
+use crate::client::{ApiClient, CallError};
+use crate::output::{Printer, print_notice};
+
+/// Patch the configuration of the nodes of --node, or of all, as talosctl does: lists are appended to
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl patch machineconfig -n worker-1 -p @sysctls.yaml -p @labels.yaml\n  \
+    musterctl patch mc -p 'machine: {files: [{path: /etc/motd, $patch: delete}]}'\n  \
+    musterctl patch mc -n cp-1 -p '[{\"op\": \"remove\", \"path\": \"/machine/nodeLabels/zone\"}]'")]
+#[group(id = "change", required = true, multiple = true, args = ["patch", "patch_file"])]
+pub(crate) struct PatchMachine {
+    /// The resource
+    #[arg(value_name = "RESOURCE", value_parser = ["machineconfig", "mc"])]
+    _resource: String,
+    /// Strategic merge patch or JSON patch, or @FILE; may be repeated
+    #[arg(short, long, value_name = "PATCH", allow_hyphen_values = true)]
+    patch: Vec<String>,
+    /// File with a patch, or - for standard input; it comes first
+    #[arg(short = 'f', long, alias = "file", value_name = "PATH")]
+    patch_file: Option<PathBuf>,
+    #[command(flatten)]
+    options: ApplyOptions,
+}
+
+/// A member that `--node` selects.
+pub(super) struct Target {
+    pub(super) name: NodeName,
+    role: Role,
+    cluster: String,
+}
+
+pub(super) async fn targets(api: &mut ApiClient) -> Result<Vec<Target>, CallError> {
+    let members = api.selected_members("find the nodes").await?;
+    let target = |member: &Member| {
+        let (name, role) = (member.name.parse().ok()?, NodeRole::role_of(member.role)?);
+        Some(Target { name, role, cluster: api.context().description.cluster_name.clone() })
+    };
+    let targets: Option<_> = members.iter().map(target).collect();
+    targets.ok_or_else(|| api.invalid_reply("a member has no name or no role"))
+}
+
+impl PatchMachine {
+    pub(crate) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let file = self.patch_file.map(|path| Layer::read(&path)?.not_empty()).transpose()?;
+        let layers: Vec<_> = file.into_iter().chain(Layer::of_arguments(&self.patch)?).collect();
+        for place in layers.iter().flat_map(Layer::documents).flat_map(SourceNode::blanks) {
+            print_notice(&format!("{place} has no value, and changes nothing"));
+        }
+        let targets = if api.has_target_node() { targets(api).await? } else { Vec::new() };
+        let (before, options) = base(api, self.options).await?;
+        let mut change = Change::of(&before);
+        change.patch(&targets, &layers.iter().collect::<Vec<_>>())?;
+        change.reject_losses()?;
+        change.send(api, &options, out).await
+    }
+}
+
+/// Returns the files in which a node has the document of this file.
+pub(super) fn with_document(
+    before: &ConfigFiles,
+    target: &Target,
+    path: &Path,
+) -> Result<ConfigFiles, CommandFailure> {
+    let mut change = Change::of(before);
+    change.patch_node(target, &json!({}), &[&Layer::read(path)?.not_empty()?])?;
+    change.reject_losses()?;
+    change.finish()
+}
+
+/// Makes the document of these layers the patch of each member that `--node` selects.
+pub(crate) async fn apply_to_members(
+    api: &mut ApiClient,
+    layers: &[Layer],
+    options: ApplyOptions,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
+    let targets = targets(api).await?;
+    let (before, options) = base(api, options).await?;
+    let mut change = Change::of(&before);
+    change.replace(&targets, &layers.iter().collect::<Vec<_>>())?;
+    for line in lines(&change.findings, NOT_CONVERTED) {
+        print_notice(&format!("not applied: {line}"));
+    }
+    change.send(api, &options, out).await
+}
+
+/// Returns the findings with this result, each once, in the order of the files.
+fn lines(findings: &[Finding], result: &str) -> Vec<String> {
+    let found: BTreeSet<_> = findings.iter().filter(|one| one.result == result).collect();
+    found.into_iter().map(ToString::to_string).collect()
+}
+
+impl Target {
+    /// The fields of a document that no version of the configuration changes.
+    fn identity(&self) -> [(&'static str, String); 3] {
+        [
+            ("machine.type", self.role.to_string().replace('-', "")),
+            ("machine.network.hostname", self.name.to_string()),
+            ("cluster.clusterName", self.cluster.clone()),
+        ]
+    }
+
+    /// Returns the effective configuration.
+    pub(super) fn document(&self, files: &ConfigFiles) -> Value {
+        let identity = self.identity().map(|(path, value)| (path.to_owned(), value.into()));
+        nest(self.settings(files).effective, &identity.into())
+    }
+
+    fn settings(&self, files: &ConfigFiles) -> NodeDocument {
+        NodeDocument::of(files, &self.name, self.role)
+    }
+
+    /// Removes the fields of [`Self::identity`], and reports those that differ.
+    fn take_identity(&self, root: &mut SourceNode, findings: &mut Vec<Finding>) {
+        for (path, own) in self.identity() {
+            let Some(node) = root.take(path).filter(|node| !node.is_empty()) else { continue };
+            let text = node.text().unwrap_or_default();
+            let is_same = match path {
+                "machine.type" => role_of(text) == Some(self.role),
+                _ => text.split('.').next() == Some(own.as_str()),
+            };
+            if !is_same {
+                let why = format!("it is {own} on {}, and a member cannot change it", self.name);
+                findings.push(Finding::new(&node.place, NOT_CONVERTED, &why));
+            }
+        }
+    }
+}
+
+/// A new version in the making.
+struct Change<'a> {
+    before: &'a ConfigFiles,
+    files: ConfigFiles,
+    findings: Vec<Finding>,
+    /// A document for some nodes has changed the section `cluster`.
+    is_wider: bool,
+}
+
+impl<'a> Change<'a> {
+    fn of(before: &'a ConfigFiles) -> Self {
+        Self { before, files: before.clone(), findings: Vec::new(), is_wider: false }
+    }
+
+    /// Patches the documents of these nodes; without any, the one of all nodes.
+    fn patch(&mut self, targets: &[Target], layers: &[&Layer]) -> Result<(), LayerError> {
+        if targets.is_empty() {
+            let before = shared_document(self.before);
+            let mut root = stored(&before);
+            apply_layers(&mut root, layers, &mut self.findings);
+            settings::reduce(&mut root, &mut self.findings);
+            return self.merge(difference(&before, &root.json()));
+        }
+        for target in targets {
+            self.patch_node(target, &target.document(self.before), layers)?;
+        }
+        Ok(())
+    }
+
+    /// Makes `start` with the layers the document of a node.
+    fn patch_node(
+        &mut self,
+        target: &Target,
+        start: &Value,
+        layers: &[&Layer],
+    ) -> Result<(), LayerError> {
+        let mut root = stored(start);
+        apply_layers(&mut root, layers, &mut self.findings);
+        reject_patches(&root)?;
+        target.take_identity(&mut root, &mut self.findings);
+        settings::reduce(&mut root, &mut self.findings);
+        let (NodeDocument { effective, inherited }, after) =
+            (target.settings(self.before), root.json());
+        let [inherited, own] = [&inherited, &after].map(|one| json!({"machine": one["machine"]}));
+        self.set_patch(target, difference(&inherited, &own))?;
+        self.set_cluster(&effective, &after)
+    }
+
+    fn reject_losses(&self) -> Result<(), LayerError> {
+        if self.findings.iter().any(Finding::is_loss) {
+            return Err(LayerError::Invalid(lines(&self.findings, NOT_CONVERTED).join("\n")));
+        }
+        for line in lines(&self.findings, NOT_NEEDED) {
+            print_notice(&format!("not needed: {line}"));
+        }
+        Ok(())
+    }
+
+    /// Replaces the patches of these nodes. The section `cluster` only gains values.
+    fn replace(&mut self, targets: &[Target], layers: &[&Layer]) -> Result<(), LayerError> {
+        let mut document = stored(&json!({}));
+        apply_layers(&mut document, layers, &mut self.findings);
+        reject_patches(&document)?;
+        for target in targets {
+            let mut root = document.clone();
+            target.take_identity(&mut root, &mut self.findings);
+            let new = nest(json!({}), &settings::convert(root, &mut self.findings));
+            self.set_patch(target, new.get("machine").map(|own| json!({"machine": own})))?;
+            let before = target.settings(self.before).effective;
+            let mut after = stored(&before);
+            merge(&mut after, stored(&new), &mut self.findings);
+            self.set_cluster(&before, &after.json())?;
+        }
+        Ok(())
+    }
+
+    fn set_patch(&mut self, target: &Target, patch: Option<Value>) -> Result<(), LayerError> {
+        let patch = patch.map(|patch| yaml(&patch));
+        let files = set_node_patch(&self.files, &target.name, patch.as_deref())
+            .map_err(|error| LayerError::Invalid(error.in_file("patch")))?;
+        let [before, after] = [&self.files, &files].map(|files| target.settings(files).effective);
+        // The same patch again would move it to the end, and make a new version.
+        if difference(&before, &after).is_some() {
+            self.files = files;
+        }
+        Ok(())
+    }
+
+    fn set_cluster(&mut self, before: &Value, after: &Value) -> Result<(), LayerError> {
+        let [before, after] = [before, after].map(|one| json!({"cluster": one["cluster"]}));
+        let patch = difference(&before, &after);
+        self.is_wider |= patch.is_some();
+        self.merge(patch)
+    }
+
+    fn merge(&mut self, patch: Option<Value>) -> Result<(), LayerError> {
+        if let Some(patch) = patch {
+            self.files = merge_patch(&self.files, &yaml(&patch))
+                .map_err(|error| LayerError::Invalid(error.in_file("patch")))?;
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<ConfigFiles, CommandFailure> {
+        let files = checked(self.files)?;
+        if self.is_wider {
+            print_notice(
+                "the section `cluster` is the same for all nodes, so its change is not limited to --node",
+            );
+        }
+        Ok(files)
+    }
+
+    async fn send(
+        self,
+        api: &mut ApiClient,
+        options: &ApplyOptions,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        review_and_apply(api, self.finish()?, options).await?.finish(api, options, out).await
+    }
+}
+
+fn stored(document: &Value) -> SourceNode {
+    SourceNode::new(&SourcePlace { file: "the cluster".into(), ..SourcePlace::default() }, document)
+}
+
+fn reject_patches(root: &SourceNode) -> Result<(), LayerError> {
+    root.at("patches").map_or(Ok(()), |patches| {
+        let place = &patches.place;
+        Err(LayerError::Invalid(format!(
+            "{place}: the document of a node has none\ntry: without --node"
+        )))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARED: &str =
+        "machine:\n  # Stays.\n  sysctls: {vm.a: 1}\n  files: [{path: /a, content: a}]\n";
+
+    fn target(name: &str) -> Target {
+        Target { name: name.parse().unwrap(), role: Role::Worker, cluster: "lab".to_owned() }
+    }
+
+    fn shared() -> ConfigFiles {
+        [("cluster.yaml".to_owned(), SHARED.to_owned())].into()
+    }
+
+    /// Returns the files, and the lines about what was not applied.
+    fn change(
+        before: &ConfigFiles,
+        verb: &str,
+        nodes: &[&str],
+        text: &str,
+    ) -> (ConfigFiles, Vec<String>) {
+        let targets: Vec<_> = nodes.iter().map(|name| target(name)).collect();
+        let (layer, mut change) = (Layer::parse("f", text).unwrap(), Change::of(before));
+        let done = match verb {
+            "patch" => change.patch(&targets, &[&layer]),
+            _ => change.replace(&targets, &[&layer]),
+        };
+        done.unwrap();
+        (checked(change.files).unwrap(), lines(&change.findings, NOT_CONVERTED))
+    }
+
+    fn paths(files: &ConfigFiles, node: &str) -> Vec<Value> {
+        let document = target(node).document(files);
+        let files = document["machine"]["files"].as_array().into_iter().flatten();
+        files.map(|file| file["path"].clone()).collect()
+    }
+
+    /// The bug: adding a second file deleted the first.
+    #[test]
+    fn a_patch_appends_for_its_nodes_and_repeating_it_changes_nothing() {
+        let patch = "machine: {files: [{path: /b, content: b, op: create}]}";
+        for (nodes, of_other) in [(&[][..], &["/a", "/b"][..]), (&["a", "c"], &["/a"])] {
+            let (files, lost) = change(&shared(), "patch", nodes, patch);
+            assert_eq!(paths(&files, "a"), ["/a", "/b"], "{lost:?}");
+            assert_eq!(paths(&files, "b"), of_other);
+            assert!(files["cluster.yaml"].contains("# Stays."), "{files:?}");
+            assert_eq!(change(&files, "patch", nodes, patch).0, files);
+        }
+    }
+
+    #[test]
+    fn a_node_can_lose_what_it_inherits() {
+        for patch in [
+            "machine: {sysctls: {vm.a: {$patch: delete}}}",
+            "{kind: SysctlConfig, params: {vm.a: {$patch: delete}}}",
+            "[{op: remove, path: /machine/sysctls/vm.a}]",
+        ] {
+            let (files, lost) = change(&shared(), "patch", &["a"], patch);
+            let values = ["a", "b"]
+                .map(|node| target(node).document(&files)["machine"]["sysctls"]["vm.a"].clone());
+            assert_eq!((values, lost), ([Value::Null, json!(1)], vec![]), "{patch}");
+        }
+    }
+
+    #[test]
+    fn a_document_replaces_the_patch_of_its_node_and_the_rest_is_named() {
+        let (first, _) = change(&shared(), "apply", &["a", "b"], "machine: {nodeLabels: {old: x}}");
+        let text = "machine:\n  type: controlplane\n  nodeLabels: {new: x}\n  udev: {rules: [a]}\n";
+        let (files, lost) = change(&first, "apply", &["a"], text);
+        let labels =
+            ["a", "b"].map(|node| target(node).document(&files)["machine"]["nodeLabels"].clone());
+        assert_eq!(labels, [json!({"new": "x"}), json!({"old": "x"})]);
+        assert_eq!(paths(&files, "a"), ["/a"]);
+        let expected = [
+            "f:2: machine.type: it is worker on a, and a member cannot change it",
+            "f:4: machine.udev.rules: Muster has no such setting",
+        ];
+        assert_eq!(lost, expected);
+        let shown = yaml(&target("a").document(&files));
+        assert_eq!(change(&files, "apply", &["a"], &shown), (files, vec![]));
+    }
+}

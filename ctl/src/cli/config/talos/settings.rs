@@ -1,0 +1,280 @@
+//! The settings of the cluster's configuration in a document `v1alpha1`. The table of fields decides which they are.
+
+use std::collections::BTreeMap;
+
+use muster_config::{
+    CLUSTER_CONFIG, ClusterConfig, MAX_BYTES, NODE_FILE, SourceNode, SourceValue, managed_elsewhere,
+};
+use serde_json::{Value, json};
+
+use super::documents::{NO_SHARED_ADDRESS, add};
+use super::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
+
+/// Values by their path in a document of Muster.
+pub(crate) type Fields = BTreeMap<String, Value>;
+
+/// Fields whose purpose Muster serves in its own way.
+const BUILT_IN: [(&str, &str); 10] = [
+    ("version", "Muster's documents have none"),
+    ("persist", "the configuration is always kept"),
+    ("machine.token", "node.yaml has a new, longer token"),
+    ("machine.features.rbac", "operators always have roles"),
+    ("machine.features.kubePrism", "every node has the API at 127.0.0.1:7445"),
+    ("machine.kubelet.extraArgs.rotate-server-certificates", "Muster always renews them"),
+    ("cluster.id", "the birth makes one"),
+    ("cluster.secret", "nodes find each other without a service"),
+    ("cluster.discovery", "nodes find each other without a service"),
+    ("cluster.token", "kubelet gets its certificates from Muster"),
+];
+
+/// Fields that `node.yaml` has under another name.
+const RENAMED_IN_NODE_FILE: [&str; 4] = [
+    "machine.kubelet.nodeIP.validSubnets",
+    "cluster.etcd.advertisedSubnets",
+    "cluster.proxy.disabled",
+    "cluster.coreDNS.disabled",
+];
+
+/// Directories whose files only the services of Talos read.
+const TALOS_DIRECTORIES: [&str; 2] = ["/etc/cri/", "/var/cri/"];
+
+/// Returns the document that has these values.
+pub(crate) fn nest(mut root: Value, fields: &Fields) -> Value {
+    for (path, value) in fields {
+        *path.split('.').fold(&mut root, |node, key| &mut node[key]) = value.clone();
+    }
+    root
+}
+
+/// Returns the settings that the configuration accepts. Every field gets a finding.
+pub(crate) fn convert(mut root: SourceNode, findings: &mut Vec<Finding>) -> Fields {
+    if let Some(patches) = root.take("patches") {
+        findings.push(Finding::new(&patches.place, NOT_CONVERTED, "Talos has no such field"));
+    }
+    reduce(&mut root, findings);
+    let mut fields = Fields::new();
+    collect(&root, "", &mut fields, findings);
+    fields
+}
+
+/// Gives the fields Muster's form, and removes and reports those that it lacks. Values are not checked.
+pub(crate) fn reduce(root: &mut SourceNode, findings: &mut Vec<Finding>) {
+    // A stored value has no line, and stays.
+    let mut not_needed = |root: &mut SourceNode, path: &str, how: &str| {
+        if root.at(path).is_some_and(|found| found.place.line != 0) {
+            findings.extend(root.take(path).map(|node| Finding::new(&node.place, NOT_NEEDED, how)));
+        }
+    };
+    for (path, how) in BUILT_IN {
+        not_needed(root, path, how);
+    }
+    let image = root.at("machine.install.image").and_then(SourceNode::text);
+    if image.is_some_and(|image| image.contains("installer")) {
+        not_needed(root, "machine.install.image", "it installs Talos");
+    }
+    if root.at("debug").is_some_and(|debug| debug.json() == false) {
+        not_needed(root, "debug", "it is off");
+    }
+    if let Some(cluster) = root.at_mut("cluster")
+        && let Some(allowed) = cluster.take("allowSchedulingOnMasters")
+    {
+        add(cluster, "allowSchedulingOnControlPlanes", allowed);
+    }
+    if let Some(files) = items_at(root, "machine.files") {
+        files.retain_mut(|file| {
+            let why = adapt_file(file).err();
+            findings.extend(why.map(|why| Finding::new(&file.place, NOT_CONVERTED, why)));
+            why.is_none()
+        });
+    }
+    items_at(root, "machine.network.interfaces").into_iter().flatten().for_each(adapt_link);
+    retain_known(root, "", findings);
+}
+
+pub(crate) fn items_at<'a>(
+    root: &'a mut SourceNode,
+    path: &str,
+) -> Option<&'a mut Vec<SourceNode>> {
+    if let SourceValue::List(items) = &mut root.at_mut(path)?.value { Some(items) } else { None }
+}
+
+/// Converts an item of `machine.files`. One of Talos has `op`, and without permissions only root reads it.
+fn adapt_file(file: &mut SourceNode) -> Result<(), &'static str> {
+    let operation = file.take("op");
+    if let Some(operation) = &operation {
+        if !matches!(operation.text(), Some("create" | "overwrite")) {
+            return Err("Muster writes whole files, and appends to none");
+        }
+        let path = file.at("path").and_then(SourceNode::text).unwrap_or_default();
+        if TALOS_DIRECTORIES.iter().any(|directory| path.starts_with(directory)) {
+            return Err("only Talos reads this path; for mirrors see machine.registries.mirrors");
+        }
+    }
+    // A number without a prefix is decimal.
+    let mode = match file.at("permissions").map(|mode| mode.json().as_u64()) {
+        Some(Some(0)) => 0o600,
+        None if operation.is_some() => 0o600,
+        Some(Some(mode @ ..=0o777)) if operation.is_some() => mode,
+        _ => return Ok(()),
+    };
+    let mode = SourceNode::new(&file.place, &format!("{mode:04o}").into());
+    add(file, "permissions", mode);
+    Ok(())
+}
+
+/// Replaces `cidr`, the old form of `addresses`, in a link and its VLANs.
+fn adapt_link(link: &mut SourceNode) {
+    if link.at("addresses").is_none()
+        && let Some(address) = link.take("cidr")
+    {
+        add(link, "addresses", SourceNode::new(&address.place, &json!([address.json()])));
+    }
+    items_at(link, "vlans").into_iter().flatten().for_each(adapt_link);
+}
+
+fn is_field(path: &str) -> bool {
+    CLUSTER_CONFIG.fields().any(|field| field.path() == path)
+}
+
+fn has_fields_below(path: &str) -> bool {
+    let is_below = |field: &str| field.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));
+    path.is_empty() || CLUSTER_CONFIG.fields().any(|field| is_below(field.path()))
+}
+
+/// A selector is converted as a whole: with a condition less it would select other devices.
+fn is_selector(path: &str) -> bool {
+    path.ends_with("Selector") || path.ends_with("Selectors")
+}
+
+fn child_path(above: &str, key: &str) -> String {
+    if above.is_empty() { key.to_owned() } else { format!("{above}.{key}") }
+}
+
+/// Removes and reports the keys that are no fields.
+fn retain_known(node: &mut SourceNode, path: &str, findings: &mut Vec<Finding>) {
+    match &mut node.value {
+        SourceValue::Map(pairs) if has_fields_below(path) => pairs.retain_mut(|(key, child)| {
+            let path = child_path(path, key);
+            if key.contains(['.', '[']) || !is_field(&path) && !has_fields_below(&path) {
+                explain(child, &path, findings);
+                return false;
+            }
+            let before = findings.len();
+            retain_known(child, &path, findings);
+            let is_partial = is_selector(&path) && findings.len() > before;
+            if is_partial {
+                let why = "without that condition it would select other devices";
+                findings.push(Finding::new(&child.place, NOT_CONVERTED, why));
+            }
+            !is_partial
+        }),
+        SourceValue::List(items) => {
+            for item in items {
+                retain_known(item, &format!("{path}[]"), findings);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Reports a value for which the cluster's configuration has no field.
+fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
+    let is_in_node_file = RENAMED_IN_NODE_FILE.contains(&path)
+        || NODE_FILE
+            .fields()
+            .any(|field| field.path() == path.trim_end_matches('s') || field.path() == path);
+    let key = path.rsplit('.').next().unwrap_or_default();
+    let remark = match managed_elsewhere(path).filter(|_| !path.starts_with("machine.")) {
+        _ if node.is_empty() => return,
+        _ if key == "vip" => NO_SHARED_ADDRESS,
+        _ if is_in_node_file => {
+            "it is set in node.yaml, before the node starts; see `musterctl config import`"
+        }
+        Some(why) => why,
+        None if !node.pairs().is_empty() => {
+            for (key, child) in node.pairs() {
+                explain(child, &child_path(path, key), findings);
+            }
+            return;
+        }
+        None if key == "image" => "Muster runs installed programs; see --kubernetes",
+        None => "Muster has no such setting",
+    };
+    findings.push(Finding::new(&node.place, NOT_CONVERTED, remark));
+}
+
+/// Converts each key of a table and each item of a list alone, so that one mistake costs no other.
+fn collect(node: &SourceNode, path: &str, fields: &mut Fields, findings: &mut Vec<Finding>) {
+    match &node.value {
+        _ if node.is_empty() => {}
+        SourceValue::Map(pairs) if is_field(path) && !is_selector(path) => {
+            for (key, child) in pairs {
+                let result = match child.json() {
+                    Value::Null => Err("has no value; for an empty one write \"\"".to_owned()),
+                    value => set(fields, path, json!({key: value})),
+                };
+                findings.push(Finding::of(&child.place, result));
+            }
+        }
+        SourceValue::Map(pairs) if !is_selector(path) => {
+            for (key, child) in pairs {
+                collect(child, &child_path(path, key), fields, findings);
+            }
+        }
+        SourceValue::List(items) => {
+            for item in items {
+                findings.push(Finding::of(&item.place, set(fields, path, json!([item.json()]))));
+            }
+        }
+        _ => findings.push(Finding::of(&node.place, set(fields, path, node.json()))),
+    }
+}
+
+/// Adds a value, an item or a key to a field, if the configuration accepts it.
+pub(crate) fn set(fields: &mut Fields, path: &str, mut value: Value) -> Result<String, String> {
+    if let Err(why) = check(path, &value) {
+        read_booleans(&mut value);
+        check(path, &value).map_err(|_| why)?;
+    }
+    match (fields.get_mut(path), value) {
+        (Some(Value::Object(known)), Value::Object(new)) => known.extend(new),
+        (Some(Value::Array(known)), Value::Array(new)) => known.extend(new),
+        (_, value) => drop(fields.insert(path.to_owned(), value)),
+    }
+    Ok("in cluster.yaml".to_owned())
+}
+
+/// Checks a value alone. What it needs of other fields is left to the check of the whole configuration.
+fn check(path: &str, value: &Value) -> Result<(), String> {
+    let text = nest(Value::Null, &[(path.to_owned(), value.clone())].into()).to_string();
+    if text.len() > MAX_BYTES {
+        return Err(format!(
+            "it has over {MAX_BYTES} bytes; for a manifest use cluster.manifestFiles"
+        ));
+    }
+    match ClusterConfig::parse(&[("a".to_owned(), text)].into()) {
+        Ok(config) => config.check_additions(&ClusterConfig::default(), None),
+        Err(error) => {
+            let mut problems = error.0.into_iter().flat_map(|(_, error)| error.problems);
+            let own = problems.find(|one| one.path.starts_with(path) || one.path.is_empty());
+            own.map_or(Ok(()), |problem| match problem.path.rsplit_once("].") {
+                Some((_, key)) => Err(format!("{key}: {}", problem.message)),
+                None => Err(problem.message),
+            })
+        }
+    }
+}
+
+/// Replaces the other spellings of booleans that Talos reads.
+fn read_booleans(value: &mut Value) {
+    match value {
+        Value::String(text) => match text.to_lowercase().as_str() {
+            "true" | "yes" | "on" => *value = true.into(),
+            "false" | "no" | "off" => *value = false.into(),
+            _ => {}
+        },
+        Value::Array(items) => items.iter_mut().for_each(read_booleans),
+        Value::Object(pairs) => pairs.values_mut().for_each(read_booleans),
+        _ => {}
+    }
+}
