@@ -13,5 +13,6 @@ mod python_client;
 mod releases;
 mod start;
 mod stderr;
+mod talos;
 mod upgrade_image;
 mod without_ssh;
