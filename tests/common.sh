@@ -77,7 +77,7 @@ prepare_tools() {
 
 prepare_lab() {
   deploy/prerequisites.sh age etcd-server etcd-client minisign openssl iproute2 nftables strace procps e2fsprogs mount \
-    apache2-utils curl docker-registry faketime jq socat vde-switch vde-wirefilter
+    apache2-utils curl docker-registry faketime jq socat tmux vde-switch vde-wirefilter
 }
 
 prepare_shells() { deploy/prerequisites.sh zsh fish; }

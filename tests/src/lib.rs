@@ -29,6 +29,7 @@ pub mod resource_usage;
 pub mod secrets;
 pub mod state_disks;
 pub mod store;
+pub mod terminal;
 pub mod updater;
 pub mod version;
 pub mod wait;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{binary, output_of};
+use muster_tests::terminal::Tmux;
 use muster_tests::{LabCluster, eventually, until};
 
 use super::kubectl::{audited, until_audited};
@@ -78,6 +79,25 @@ pub(super) fn a_container_has_the_machine_for_a_limited_time(cluster: &LabCluste
 
     let error = output_of(&mut debug(cluster, &format!("{options} --ttl 2s"), ENDLESS)?)?;
     ensure!(error.err.contains("killed after 2s"), "{error:?}");
+    until_removed(cluster, "cp-1")
+}
+
+/// For one node.
+pub(super) fn a_container_gets_a_terminal(cluster: &LabCluster) -> Result<()> {
+    let refused = cluster.run(&format!("debug cp-1 {BUSYBOX} --tty"))?.failure(2)?;
+    ensure!(refused.contains("--tty needs a terminal"), "{refused}");
+    let (tmux, endpoint) = (Tmux::start(cluster, 100, 30)?, cluster.node("cp-1").host.ip());
+    tmux.press(&[&format!("musterctl debug cp-1 -e {endpoint} {BUSYBOX} -it -- sh"), "Enter"])?;
+    tmux.until_shown(&["/ #"])?;
+    tmux.press(&["while sleep 0.2; do stty size; done", "Enter"])?;
+    tmux.until_shown(&["30 100"])?;
+    tmux.resize(90, 20)?;
+    tmux.until_shown(&["20 90"])?;
+    tmux.press(&["C-c"])?;
+    tmux.until_shown(&["^C / #"])?;
+    tmux.press(&["exit 7", "Enter"])?;
+    tmux.until_shown(&["exit code 7"])?;
+    tmux.until_restored(1)?;
     until_removed(cluster, "cp-1")
 }
 

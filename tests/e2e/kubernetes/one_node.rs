@@ -64,6 +64,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         names_are_answered_while_the_api_is_away(&cluster, &kubectl, &host)?;
         status::shows_the_units_without_the_api(&cluster)?;
         debug::a_container_has_the_machine_for_a_limited_time(&cluster)?;
+        debug::a_container_gets_a_terminal(&cluster)?;
         debug::containers_are_killed_without_containerd(&cluster)
     });
 }

@@ -6,6 +6,7 @@ mod bundle;
 mod capture;
 mod container;
 mod contents;
+mod terminal;
 
 use clap::{Args, Subcommand};
 
@@ -23,7 +24,7 @@ use crate::output::Printer;
     arg_required_else_help = true,
     after_help = "Examples:\n  \
     musterctl debug worker-1 --image busybox -- ls /host/etc\n  \
-    musterctl debug worker-1 --image busybox --stdin -- chroot /host sh\n  \
+    musterctl debug worker-1 --image busybox -it -- chroot /host sh\n  \
     musterctl debug bundle"
 )]
 pub(crate) struct DebugCommand {

@@ -20,6 +20,7 @@ use tracing::{debug, info};
 use super::ctr::{Ctr, KUBERNETES};
 use super::images::ImageStore;
 use super::reference::ImageReference;
+use super::terminal::{PseudoTerminal, TerminalSize};
 use super::uploads::Reserve;
 use crate::host::{KubernetesHost, RUN_DIR, failed, make_directory};
 use crate::program;
@@ -52,6 +53,23 @@ pub struct DebugRequest {
     pub command: Vec<String>,
     pub ttl: Duration,
     pub has_input: bool,
+    /// `None` for pipes.
+    pub terminal: Option<TerminalSize>,
+}
+
+/// A piece of a container's input.
+pub enum DebugInput {
+    /// Empty for the end of the input.
+    Bytes(Vec<u8>),
+    /// Ignored without a terminal.
+    Resize(TerminalSize),
+}
+
+/// Omits the bytes, which may be secrets.
+impl std::fmt::Debug for DebugInput {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DebugInput")
+    }
 }
 
 /// Omits the command, which may have secrets.
@@ -66,7 +84,10 @@ impl std::fmt::Debug for DebugRequest {
 pub enum DebugEvent {
     Pulling(ImageReference),
     /// Has the secret for its input.
-    Starting(Vec<u8>),
+    Starting {
+        secret: Vec<u8>,
+        has_terminal: bool,
+    },
     Output(Vec<u8>),
     Errors(Vec<u8>),
     Exited(i32),
@@ -92,7 +113,7 @@ impl DebugSession {
 /// The standard input of a container. Its id is visible on the machine, so the secret is another value.
 struct Input {
     secret: [u8; 16],
-    pieces: mpsc::Sender<Vec<u8>>,
+    pieces: mpsc::Sender<DebugInput>,
 }
 
 impl std::fmt::Debug for Input {
@@ -170,8 +191,8 @@ impl DebugContainers {
         Ok(DebugSession { events, _task: task })
     }
 
-    /// Writes to the input of the container with this secret. An empty piece ends the input.
-    pub async fn write(&self, secret: &[u8], piece: Vec<u8>) -> io::Result<()> {
+    /// Writes to the input of the container with this secret.
+    pub async fn write(&self, secret: &[u8], piece: DebugInput) -> io::Result<()> {
         let is_it = |input: &&Input| input.secret == secret;
         let pieces =
             self.sessions().values().flatten().find(is_it).map(|input| input.pieces.clone());
@@ -184,7 +205,7 @@ impl DebugContainers {
         &self,
         id: &str,
         request: &DebugRequest,
-        (secret, input): ([u8; 16], mpsc::Receiver<Vec<u8>>),
+        (secret, input): ([u8; 16], mpsc::Receiver<DebugInput>),
         events: &Events,
     ) -> io::Result<i32> {
         let image = &request.image;
@@ -194,12 +215,25 @@ impl DebugContainers {
         }
         let directory = directory().join(id);
         make_directory(&directory, (0, 0), 0o700)?;
-        let mut child = self.command(id, request, &directory).spawn().map_err(failed("run ctr"))?;
+        let mut command = self.command(id, request, &directory);
+        let terminal = request.terminal.map(|size| PseudoTerminal::attach(&mut command, size));
+        let terminal = terminal.transpose().map_err(failed("open a terminal"))?;
+        let mut child = command.spawn().map_err(failed("run ctr"))?;
+        // The output of a terminal ends only when no copy of its other side is open.
+        drop(command);
         info!(container = id, %image, "debug container started");
-        events.send(Ok(DebugEvent::Starting(secret.to_vec()))).await.ok();
+        let (secret, has_terminal) = (secret.to_vec(), terminal.is_some());
+        events.send(Ok(DebugEvent::Starting { secret, has_terminal })).await.ok();
         let mut feeder = JoinSet::new();
-        feeder.spawn(feed(child.stdin.take(), input, directory.join("pid")));
-        let output = forward(child.stdout.take(), DebugEvent::Output, events);
+        match terminal.clone() {
+            Some(terminal) => feeder.spawn(feed_terminal(terminal, input, child.id())),
+            None => feeder.spawn(feed(child.stdin.take(), input, directory.join("pid"))),
+        };
+        let pipe = child.stdout.take();
+        let output = async {
+            forward(terminal, DebugEvent::Output, events).await?;
+            forward(pipe, DebugEvent::Output, events).await
+        };
         let errors = forward(child.stderr.take(), DebugEvent::Errors, events);
         let ((), (), status) = tokio::try_join!(output, errors, child.wait())?;
         status.code().ok_or_else(|| io::Error::other(format!("ctr has ended with {status}")))
@@ -218,6 +252,7 @@ impl DebugContainers {
         // The directory of kubelet's containers, which the removal of the node empties.
         run.arg(format!("--runc-root={RUN_DIR}/runc"));
         run.arg("--fifo-dir").arg(directory).arg("--pid-file").arg(directory.join("pid"));
+        run.args(request.terminal.map(|_| "--tty"));
         run.args([request.image.as_str(), id]).args(&request.command).stdin(Stdio::piped());
         run
     }
@@ -290,14 +325,32 @@ fn entries(directory: &Path) -> impl Iterator<Item = String> + use<> {
 }
 
 /// Writes the input of a container, and closes it.
-async fn feed(pipe: Option<ChildStdin>, mut input: mpsc::Receiver<Vec<u8>>, pid_file: PathBuf) {
+async fn feed(pipe: Option<ChildStdin>, mut input: mpsc::Receiver<DebugInput>, pid_file: PathBuf) {
     let Some(mut pipe) = pipe else { return };
     // `ctr` loses an end of its input that comes before it has created the process. `cat` would never end.
     while !pid_file.exists() {
         sleep(START_INTERVAL).await;
     }
     while let Some(piece) = input.recv().await {
+        let DebugInput::Bytes(piece) = piece else { continue };
         if piece.is_empty() || pipe.write_all(&piece).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Writes the input of a container to the terminal of `ctr`. That input has no end.
+async fn feed_terminal(
+    terminal: PseudoTerminal,
+    mut input: mpsc::Receiver<DebugInput>,
+    ctr: Option<u32>,
+) {
+    while let Some(piece) = input.recv().await {
+        let written = match piece {
+            DebugInput::Bytes(bytes) => terminal.write_all(&bytes).await,
+            DebugInput::Resize(size) => terminal.resize(size, ctr),
+        };
+        if written.is_err() {
             return;
         }
     }

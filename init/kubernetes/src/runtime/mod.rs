@@ -6,13 +6,15 @@ mod debug;
 mod fuzz;
 mod images;
 mod reference;
+mod terminal;
 mod uploads;
 
 use std::sync::Arc;
 
-pub use debug::{DebugContainers, DebugEvent, DebugRequest, DebugSession};
+pub use debug::{DebugContainers, DebugEvent, DebugInput, DebugRequest, DebugSession};
 pub use images::{ContainerImage, ImageOverwritePolicy, ImageStore};
 pub use reference::ImageReference;
+pub use terminal::TerminalSize;
 pub use uploads::{ArchiveDigest, UploadChunk};
 
 use crate::host::KubernetesHost;
