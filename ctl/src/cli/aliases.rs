@@ -99,7 +99,6 @@ fn equivalent<'a>(
         ["gen", ..] => {
             return Err("one command writes all files of a new cluster\ntry: musterctl init NAME");
         }
-        ["dashboard", ..] => return Err("there is no dashboard\ntry: musterctl health --watch"),
         _ => return Ok(None),
     }))
 }

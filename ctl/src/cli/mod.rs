@@ -14,6 +14,7 @@ mod conditions;
 mod config;
 mod confirm;
 mod context;
+mod dashboard;
 mod debug;
 mod describe;
 mod etcd;
@@ -66,6 +67,7 @@ use self::completion::Completion;
 use self::components::ComponentsCommand;
 use self::config::{Apply, ConfigCommand, Explain, PatchMachine};
 use self::context::ContextCommand;
+use self::dashboard::Dashboard;
 use self::debug::{BoundedOutputBuffer, CapturedOutput, DebugCommand};
 use self::describe::Describe;
 use self::etcd::EtcdCommand;
@@ -142,6 +144,7 @@ enum Command {
     Members(Members),
     Status(Status),
     Health(Health),
+    Dashboard(Dashboard),
     Kubeconfig(Kubeconfig),
     #[command(subcommand)]
     Kubernetes(KubernetesCommand),
@@ -248,6 +251,7 @@ impl Command {
             Self::Status(_)
             | Self::ApplyConfig(_)
             | Self::Patch(_)
+            | Self::Dashboard(_)
             | Self::Kubernetes(_)
             | Self::Image(_)
             | Self::Services(_)
@@ -370,6 +374,7 @@ async fn execute(
         Command::Members(members) => members.run(&mut api()?, out).await,
         Command::Status(status) => status.run(&mut api()?, out).await,
         Command::Health(health) => health.run(&mut api()?, global.timeout, out).await,
+        Command::Dashboard(dashboard) => dashboard.run(api, out).await,
         Command::Kubeconfig(kubeconfig) => {
             kubeconfig.run(&mut api()?, &global.endpoints, global.timeout, out).await
         }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use muster_messages::operator::{
-    AuditEntry, BootStatus, MembersReply, NodeStatusReply, StatusReply, StatusRequest, Unit, unit,
+    AuditEntry, BootStatus, MembersReply, NodeStatusReply, StatusReply, Unit, unit,
 };
 use muster_types::text::sanitize;
 use muster_types::wire::NOT_ASKED;
@@ -15,9 +15,7 @@ use super::failure::CommandFailure;
 use super::members::version_cell;
 use super::pki::LeafView;
 use super::watch::Watch;
-use crate::client::{
-    ApiClient, CallError, CallIdempotency, FailedAttempt, NodeAnswers, UnformedNode,
-};
+use crate::client::{ApiClient, CallError, FailedAttempt, NodeAnswers, UnformedNode};
 use crate::output::{Printer, Render, non_empty, or_dash, table, unanswered};
 
 /// Nodes for which the next command is shown.
@@ -77,12 +75,7 @@ async fn fetch_selected(api: &mut ApiClient) -> Result<Fetched, CallError> {
 
 /// Asks a node for the status of all.
 async fn fetch_all(api: &mut ApiClient) -> Result<Fetched, CallError> {
-    let what = "ask the nodes for their status";
-    let mut reply: StatusReply = api
-        .call(CallIdempotency::Idempotent, what, StatusRequest {}, async |client, request| {
-            client.status(request).await
-        })
-        .await?;
+    let mut reply = api.status_of_all().await?;
     let answers = reply.nodes.drain(..).map(|node| (node.name.clone(), node)).collect();
     let answered = NodeAnswers { answers, failures: Vec::new() };
     Ok((api.list_members().await?, answered, reply))

@@ -67,7 +67,7 @@ impl ApiClient {
 
     /// Returns a client for calls about one node, which may run next to this one's. They share the
     /// connection.
-    pub(super) fn about(&self, node: &str) -> Result<Self, CallError> {
+    pub(crate) fn about(&self, node: &str) -> Result<Self, CallError> {
         // Not this client's selectors: those may be the names of all members.
         let selectors = vec![NodeArgument::Node(node.to_owned())];
         let node = Some(self.parse_node(node)?);
@@ -98,6 +98,16 @@ impl ApiClient {
     pub(crate) fn use_endpoint(&mut self, endpoint: String) {
         self.endpoints = vec![endpoint];
         self.session = None;
+    }
+
+    /// Returns the endpoints that replace those of the context; empty for none.
+    pub(crate) fn given_endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    /// Replaces them. The connection stays.
+    pub(crate) fn set_endpoints(&mut self, endpoints: Vec<String>) {
+        self.endpoints = endpoints;
     }
 
     /// Makes the next calls over a new connection. Clones keep theirs.

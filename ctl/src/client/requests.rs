@@ -3,7 +3,7 @@
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::{
     HealthReply, HealthRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
-    VersionReply, VersionRequest,
+    StatusReply, StatusRequest, VersionReply, VersionRequest,
 };
 
 use super::api::ApiClient;
@@ -61,6 +61,15 @@ impl ApiClient {
         let what = "check the health";
         self.call(CallIdempotency::Idempotent, what, HealthRequest {}, async |client, request| {
             client.health(request).await
+        })
+        .await
+    }
+
+    /// Asks any node for the status of all.
+    pub(crate) async fn status_of_all(&mut self) -> Result<StatusReply, CallError> {
+        let what = "ask the nodes for their status";
+        self.call(CallIdempotency::Idempotent, what, StatusRequest {}, async |client, request| {
+            client.status(request).await
         })
         .await
     }

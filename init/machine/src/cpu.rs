@@ -38,12 +38,12 @@ pub(crate) fn model(cpuinfo: &str) -> String {
     clippy::cast_sign_loss,
     reason = "a load is a small positive number"
 )]
-fn load(average: f32) -> u32 {
+pub(crate) fn load(average: f32) -> u32 {
     (average * 1000.0) as u32
 }
 
 /// Sums of a CPU's time, in clock ticks.
-fn parts(time: &CpuTime) -> [u64; 5] {
+pub(crate) fn parts(time: &CpuTime) -> [u64; 5] {
     let system = time.system + time.irq.unwrap_or(0) + time.softirq.unwrap_or(0);
     let (io_wait, stolen) = (time.iowait.unwrap_or(0), time.steal.unwrap_or(0));
     [time.user + time.nice, system, io_wait, stolen, time.idle]

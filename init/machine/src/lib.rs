@@ -20,8 +20,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use muster_messages::operator::describe_machine_request::Subject;
-use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest};
-use procfs::ProcError;
+use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest, MachineUsage};
+use procfs::{Current as _, CurrentSI as _, KernelStats, LoadAverage, ProcError};
 
 pub use network::{AddressDetails, address_details, interfaces};
 pub use sockets::port_holder;
@@ -91,6 +91,17 @@ pub fn describe(request: &DescribeMachineRequest) -> Result<DescribeMachineReply
     };
     reply.left_out = u32::try_from(left_out).unwrap_or(u32::MAX);
     Ok(reply)
+}
+
+/// Returns the use of CPUs and memory. Unlike [`describe`] it does not wait for a measurement.
+pub fn usage() -> Result<MachineUsage, DescribeError> {
+    let ticks @ [user, system, ..] = cpu::parts(&KernelStats::current()?.total);
+    Ok(MachineUsage {
+        load_permille: cpu::load(LoadAverage::current()?.one),
+        busy_ticks: user + system,
+        total_ticks: ticks.iter().sum(),
+        memory_available: memory::describe()?.available,
+    })
 }
 
 /// Removes the entries beyond the limit, and returns their number.

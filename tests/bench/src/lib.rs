@@ -13,6 +13,7 @@ pub mod peers;
 pub mod usage;
 
 mod births;
+mod dashboard;
 mod directory;
 mod failover;
 mod growth;
@@ -83,6 +84,11 @@ pub const SECTIONS: &[BenchSection] = &[
         run: operators::run,
     },
     BenchSection { name: "metrics", about: "duration of a scrape", run: metrics::run },
+    BenchSection {
+        name: "dashboard",
+        about: "first frame and processor time with 200 nodes",
+        run: dashboard::run,
+    },
     BenchSection { name: "rollouts", about: "duration, gaps in writes", run: rollouts::run },
     BenchSection {
         name: "spreading",

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod config;
+mod dashboard;
 mod import;
 mod local;
 mod log_destinations;

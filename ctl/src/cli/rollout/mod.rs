@@ -26,6 +26,7 @@ pub(crate) use self::power::PowerCommand;
 pub(crate) use self::restart::Restart;
 pub(crate) use self::rollback::Rollback;
 pub(crate) use self::start::{DrainPolicy, Start};
+pub(crate) use self::view::explain_last;
 pub(crate) use self::watch::list_rollouts;
 
 /// Show and control rollouts: the cluster restarts one node after the other

@@ -238,6 +238,13 @@ pub(super) fn last_change(rollout: &Rollout) -> i64 {
     rollout.nodes.iter().map(|node| node.since_ms).max().unwrap_or_default()
 }
 
+/// Returns the sentences of `rollout status` about the last rollout.
+pub(crate) fn explain_last(reply: &ListRolloutsReply) -> String {
+    let view =
+        RolloutView::new(reply.rollouts.last().cloned(), reply.waiting_for.clone(), reply.now_ms);
+    view.with_conditions(reply.conditions.clone()).prose()
+}
+
 impl RolloutView {
     /// `now`: the cluster's time, in milliseconds since 1970.
     pub(super) fn new(rollout: Option<Rollout>, waiting_for: Vec<String>, now: i64) -> Self {

@@ -245,7 +245,12 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         name: "node-1".to_owned(),
         version: VERSION.to_owned(),
         applied_index: index,
-        resources: Some(wire::NodeResources { memory: size, disk: 10 << 30, disk_free: size }),
+        resources: Some(wire::NodeResources {
+            memory: size,
+            disk: 10 << 30,
+            disk_free: size,
+            usage: None,
+        }),
         ..Default::default()
     };
     let member = |raft_applied_index, db_size, version: &str| wire::EtcdMemberStatus {

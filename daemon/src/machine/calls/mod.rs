@@ -112,6 +112,7 @@ impl NodeCalls {
                 memory: system.totalram.saturating_mul(system.mem_unit.into()),
                 disk: disk.f_blocks.saturating_mul(disk.f_frsize),
                 disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
+                usage: muster_machine::usage().ok(),
             }
         });
         Ok(wire::NodeStatusReply {

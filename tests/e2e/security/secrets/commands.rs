@@ -41,6 +41,8 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("config diff", &[0, 2]),
     // There is no terminal. An editor of the environment may change nothing.
     ("config edit", &[0, 2]),
+    // It needs a terminal.
+    ("dashboard", &[2]),
     ("config rollback 1", &[0]),
     ("config explain", &[0]),
     ("explain exit-codes", &[0]),
