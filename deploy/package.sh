@@ -52,6 +52,8 @@ cd "$repository"
 . tests/common.sh
 # shellcheck source=deploy/package/staging.sh
 . deploy/package/staging.sh
+# shellcheck source=deploy/package/licences.sh
+. deploy/package/licences.sh
 # shellcheck source=deploy/package/formats.sh
 . deploy/package/formats.sh
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1) target=$machine-unknown-linux-gnu

@@ -11,7 +11,7 @@ stage() {
   stage_components
   stage_manuals
   cp -r deploy/{drivers,greenboot,monitoring,upload-snapshot} "$root/usr/share/muster"
-  stage_licences
+  stage_licences "$root" "$target" musterd musterctl muster-boot
   chmod -R u=rwX,go=rX "$root"
   find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
 }
@@ -53,24 +53,4 @@ stage_manuals() {
   run musterctl completion bash | install -D -m 0644 /dev/stdin "$share/bash-completion/completions/musterctl"
   run musterctl completion zsh | install -D -m 0644 /dev/stdin "$share/zsh/site-functions/_musterctl"
   run musterctl completion fish | install -D -m 0644 /dev/stdin "$share/fish/vendor_completions.d/musterctl.fish"
-}
-
-# Writes the licence texts and the SBOM, of the crates that the programs link and of the components.
-stage_licences() {
-  local doc=$root/usr/share/doc/muster name directory
-  cp LICENSE "$doc/copyright"
-  cp CHANGELOG.md "$doc"
-  cp -rL "$components/licenses" "$doc/licenses/components"
-  cargo tree --locked --target "$target" --edges normal --prefix none --format '{p}' \
-    -p musterd -p musterctl -p muster-boot | cut -d ' ' -f 1,2 | sort -u >"$work/linked"
-  cargo metadata --locked --format-version 1 --filter-platform "$target" |
-    jq --rawfile linked "$work/linked" '($linked | split("\n")) as $linked
-      | [.packages[] | select("\(.name) v\(.version)" | IN($linked[]))]' >"$work/crates.json"
-  jq -r '.[] | select(.source) | "\(.name)-\(.version) \(.manifest_path | rtrimstr("/Cargo.toml"))"' "$work/crates.json" |
-    while read -r name directory; do
-      find "$directory" -maxdepth 1 -type f -iregex '.*/\(licen[cs]e\|copying\|copyright\|notice\)[^/]*' \
-        -exec install -D -m 0644 -t "$doc/licenses/crates/$name" {} +
-    done
-  jq --arg version "$version" --slurpfile bundled "$components/components.json" -f deploy/package/sbom.jq \
-    "$work/crates.json" >"$root/usr/share/muster/sbom.cdx.json"
 }

@@ -15,6 +15,7 @@ mod authentication;
 mod client;
 #[cfg(test)]
 mod fuzz;
+mod maintenance;
 mod operator;
 mod server;
 mod verifier;
@@ -28,6 +29,7 @@ pub use self::authentication::{
     CredentialsError, NodeCredentials, PeerSide, TrustSource, authenticate,
 };
 pub use self::client::{hello_client_config, node_client_config};
+pub use self::maintenance::{maintenance_client_config, maintenance_server_config};
 pub use self::operator::{
     ALPN_OPERATOR, ServerCertificate, operator_client_config, operator_server_config,
 };

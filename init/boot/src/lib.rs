@@ -36,3 +36,9 @@ pub const PLANNED_RESTART: u8 = 85;
 
 /// Name of the program that a slot must have.
 pub const MUSTERD: &str = "musterd";
+
+/// Variable with the slot that Muster OS has booted. `muster-init` then runs only the installed `musterd`.
+pub const IMAGE_SLOT: &str = "MUSTER_INIT_IMAGE_SLOT";
+
+/// Exit code with which `muster-init` asks Muster OS to boot the slot that the record names.
+pub const OTHER_IMAGE: u8 = 86;

@@ -210,6 +210,30 @@ impl BootRecord {
         self.trial.as_ref().is_some_and(|trial| trial.slot == slot)
     }
 
+    /// Returns the slot of the release that the next start runs; `None` for the installed program.
+    pub fn next(&self) -> Option<BootSlot> {
+        let next = self.trial.as_ref().map_or(self.good, |trial| trial.slot);
+        (next != BootSlot::Installed).then_some(next)
+    }
+
+    /// Returns the slot to fall back to from [`Self::next`]: it was good once, has not failed, and can read the data.
+    pub fn spare(&self, data_level: FeatureLevel) -> Option<BootSlot> {
+        let failed = self.fallback.as_ref().map(|fallback| fallback.release.digest);
+        BootSlot::FOR_RELEASES.into_iter().find(|slot| {
+            let content = self.content.get(slot).filter(|_| Some(*slot) != self.next());
+            content.is_some_and(|one| one.is_proven && Some(one.release.digest) != failed)
+                && self.supports(*slot, data_level)
+        })
+    }
+
+    /// Makes a booted image the last good release, under this name.
+    pub(crate) fn adopt(&mut self, slot: BootSlot, release: InstalledRelease) {
+        let before = self.content.remove(&slot);
+        let programs = before.map(|content| content.programs).unwrap_or_default();
+        self.content.insert(slot, SlotContent { release, programs, is_proven: true });
+        (self.good, self.trial) = (slot, None);
+    }
+
     /// Returns true if a changed installed program would be noticed.
     pub fn knows_installed(&self) -> bool {
         self.content.contains_key(&BootSlot::Installed)

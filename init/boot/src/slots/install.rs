@@ -50,6 +50,8 @@ pub enum InstallError {
         path.display()
     )]
     NotExecutable { path: PathBuf, source: io::Error },
+    #[error("{0}")]
+    Image(String),
     #[error(transparent)]
     Write(#[from] WriteError),
     #[error("cannot remove {}", path.display())]
@@ -68,6 +70,20 @@ impl BootSlots {
         programs: &[ReleaseProgram],
         in_use: Option<BootSlot>,
     ) -> Result<(), InstallError> {
+        if !programs.iter().any(|program| program.name == MUSTERD) {
+            return Err(InstallError::Invalid("it has no musterd"));
+        }
+        self.install_with(release, programs, in_use, |_| Ok(()))
+    }
+
+    /// Like [`Self::install`], for a release whose `musterd` is in an image. `write` makes a slot have that image.
+    pub fn install_with(
+        &self,
+        release: &InstalledRelease,
+        programs: &[ReleaseProgram],
+        in_use: Option<BootSlot>,
+        write: impl FnOnce(BootSlot) -> Result<(), String>,
+    ) -> Result<(), InstallError> {
         check(release, programs)?;
         let lock = self.directory.lock()?;
         let mut record = self.directory.read()?;
@@ -83,7 +99,11 @@ impl BootSlots {
                 check_program(self.directory.program(slot, name), digest).is_ok()
             })
         {
-            return Ok(());
+            return if record.is_idle(slot) {
+                write(slot).map_err(InstallError::Image)
+            } else {
+                Ok(())
+            };
         }
         let idle = known.filter(|slot| record.is_idle(*slot)).or_else(|| record.idle(in_use));
         let slot = idle.ok_or(InstallError::NoIdleSlot)?;
@@ -97,10 +117,20 @@ impl BootSlots {
         for program in programs {
             copy(program, 0..u64::MAX, &directory.join(&program.name))?;
         }
+        write(slot).map_err(InstallError::Image)?;
         let content =
             SlotContent { release: release.clone(), programs: expected, is_proven: false };
         record.content.insert(slot, content);
         Ok(self.directory.write(&record, &lock)?)
+    }
+
+    /// Records that the running slot has this image, which no switch has brought, and that it is the last good one.
+    pub fn adopt(&self, release: InstalledRelease) -> Result<(), SlotError> {
+        let lock = self.directory.lock()?;
+        let mut record = self.directory.read()?;
+        record.adopt(self.environment.slot, release);
+        muster_files::create_private_directory(&self.directory.slot(self.environment.slot))?;
+        self.directory.write(&record, &lock)
     }
 
     /// Adds programs to the slot of the running release, unless it has them. Each is a range of its file.
@@ -147,8 +177,6 @@ fn check(release: &InstalledRelease, programs: &[ReleaseProgram]) -> Result<(), 
         "it has too many programs"
     } else if !programs.iter().all(|program| is_name(&program.name)) {
         "a program has no valid name"
-    } else if !programs.iter().any(|program| program.name == MUSTERD) {
-        "it has no musterd"
     } else {
         return Ok(());
     };

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use muster_boot::{
-    BootAction, BootEvent, BootFacts, BootSlot, Digest, InitEnvironment, MUSTERD, SlotDirectory,
-    kill_with_parent, state_format, step,
+    BootAction, BootEvent, BootFacts, BootSlot, Digest, IMAGE_SLOT, InitEnvironment, MUSTERD,
+    OTHER_IMAGE, SlotDirectory, kill_with_parent, state_format, step,
 };
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
@@ -40,12 +40,15 @@ pub(crate) struct BootGuard {
     args: GuardArgs,
     slots: SlotDirectory,
     signals: SignalHandlers,
+    /// The slot that Muster OS has booted. Another one needs a reboot.
+    image: Option<BootSlot>,
 }
 
 impl BootGuard {
     pub(crate) fn new(args: GuardArgs) -> io::Result<Self> {
         let slots = SlotDirectory::of(&args.state_dir);
-        Ok(Self { args, slots, signals: SignalHandlers::install()? })
+        let image = std::env::var(IMAGE_SLOT).ok().and_then(|slot| slot.parse().ok());
+        Ok(Self { args, slots, signals: SignalHandlers::install()?, image })
     }
 
     /// Runs programs until one ends without a successor, or until a signal asks to stop. Returns the exit
@@ -56,6 +59,11 @@ impl BootGuard {
         // The first accepted release that has failed, with its exit code.
         let mut given_up = None;
         while let BootAction::Run { slot, limit } = action {
+            let slot = self.image.filter(|_| slot == BootSlot::Installed).unwrap_or(slot);
+            if self.image.is_some_and(|booted| booted != slot) {
+                report(&format!("the machine is to boot slot {slot}"));
+                return Ok(OTHER_IMAGE);
+            }
             action = match self.run_slot(slot, limit, RunMode::Serve)? {
                 ChildExit::Requested { code } => return Ok(code),
                 ChildExit::Restart => {
@@ -100,6 +108,10 @@ impl BootGuard {
     fn exit_without_fallback(&mut self, code: u8, event: &BootEvent) -> io::Result<Option<u8>> {
         if code != UNFIT {
             return Ok((code == NOT_STARTED).then_some(code));
+        }
+        // The other image cannot be asked, and `node.yaml` is the likelier cause: the maintenance mode can replace it.
+        if self.image.is_some() {
+            return Ok(Some(code));
         }
         let mut copy = self.slots.read().unwrap_or_default();
         let BootAction::Run { slot, .. } = step(&mut copy, event.clone(), &self.facts()) else {
@@ -149,7 +161,7 @@ impl BootGuard {
         mode: RunMode,
     ) -> io::Result<ChildExit> {
         let program = match slot {
-            BootSlot::Installed => self.args.program.clone(),
+            _ if slot == BootSlot::Installed || self.image.is_some() => self.args.program.clone(),
             slot => {
                 if let Err(error) = read_with_retries(|| self.slots.check_musterd(slot)) {
                     return Ok(ChildExit::unusable(slot, chain(&error)));

@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Makes the root, the initrd, the UKI and the media. build.sh runs it in the Debian tree, with this directory at /srv,
+# its work directory at /mnt, and its options as variables.
+# shellcheck disable=SC2154
+set -euo pipefail
+shopt -s inherit_errexit extglob
+export LC_ALL=C
+cd /mnt
+kernel=$(ls /usr/lib/modules) made=made/muster-os-amd64
+# shellcheck source=deploy/os/tree.sh
+. /srv/tree.sh
+# shellcheck source=deploy/os/media.sh
+. /srv/media.sh
+
+line='ro rootfstype=erofs systemd.verity_root_options=panic-on-corruption panic=5 oops=panic console=tty0 console=ttyS0,115200'
+line+=' quiet systemd.show_status=error systemd.import_credentials=no systemd.machine_id=firmware'
+[[ ! $emulation ]] || line+=' mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests'
+line+=${arguments:+ $arguments}
+printf '%s\n' 'NAME="Muster OS"' ID=muster "PRETTY_NAME=\"Muster OS $version\"" "IMAGE_VERSION=\"$version\"" >os-release
+
+make_tree initrd
+cp os-release initrd/etc/initrd-release
+ln -s usr/lib/systemd/systemd initrd/init
+archive initrd | zstd -q -9 >initrd.img
+
+make_tree root own overlay
+mkdir root/{boot,config,home,var}
+ln -s var/opt root/opt
+# So that the root hash identifies the whole image.
+{ sha256sum "/boot/vmlinuz-$kernel" initrd.img && echo "$line"; } >root/usr/lib/muster-os/kernel
+add_debian_licences root initrd
+cp root/usr/share/muster/sbom.cdx.json $made.cdx.json
+(cd root && find . -mindepth 1 -printf '%M %s /%P\n' | sort -k 3) >$made.files
+
+uuid=6d757374-6572-4f53-8000-000000000000
+mkfs.erofs --quiet --all-root -x-1 -T "$SOURCE_DATE_EPOCH" -U $uuid -zzstd,3 -C65536 release/os-root root
+hash=$(veritysetup format --salt 00 --uuid $uuid release/os-root release/os-verity | sed -n 's/^Root hash:\s*//p')
+make_uki release/os-kernel "roothash=$hash $line" initrd.img
+jq -n --arg version "$version" --argjson level "$level" --arg etcd "$etcd" --arg hash "$hash" --arg line "$line" \
+  '{$version, featureLevel: $level, $etcd, rootHash: $hash, commandLine: "roothash=\($hash) \($line)"}' >release/os
+cp release/os $made.json
+echo "root: $(($(stat -c %s release/os-root) / 1000000)) MB, hash $hash"
+
+# An empty one: init/os/src/seed.rs.
+printf 'muster-os seed 1' >seed && truncate -s 1M seed
+[[ $formats != *raw* ]] || make_raw
+[[ $formats != *@(iso|pxe)* ]] || make_live
+[[ $formats != *iso* ]] || make_iso
+[[ $formats != *pxe* ]] || mv live.efi $made.efi

@@ -1,0 +1,132 @@
+//! What the threads of the agent share: the kind of the system, and its present state.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use muster_os::hardware::{self, Disk};
+use muster_os::install::is_installed;
+use muster_os::maintenance::proof::new_code;
+use muster_os::paths::{LIVE, RUN};
+use muster_os::run::{read_text, run};
+use muster_os::seed::Seed;
+use muster_os::system_disk::SystemDisk;
+use muster_types::{NodeName, OperatorKey};
+
+/// File in [`RUN`] with the reason why the state is unusable.
+pub(crate) const STORAGE_PROBLEM: &str = "storage-problem";
+
+/// File in [`RUN`] with the reason why a configuration was not taken.
+pub(crate) const CONFIG_PROBLEM: &str = "config-problem";
+
+pub(crate) fn run_file(name: &str) -> PathBuf {
+    Path::new(RUN).join(name)
+}
+
+pub(crate) fn is_live() -> bool {
+    Path::new(LIVE).exists()
+}
+
+pub(crate) fn now() -> SystemTime {
+    #[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
+    SystemTime::now()
+}
+
+/// Begins a clean `reboot` or `poweroff`.
+pub(crate) fn power(action: &str) -> Result<(), String> {
+    let target = format!("{action}.target");
+    run("systemctl", &["start", "--no-block", "--job-mode=replace-irreversibly", &target]).map(drop)
+}
+
+/// Returns the disk with a node, as a live system sees it.
+pub(crate) fn installed_disk() -> Option<Disk> {
+    hardware::disks().into_iter().find(is_installed)
+}
+
+/// What the console and the network are told.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) name: Option<NodeName>,
+    pub(crate) cluster: String,
+    /// Of `musterd`, once it is started.
+    pub(crate) port: u16,
+    pub(crate) state: String,
+    pub(crate) is_in_maintenance: bool,
+}
+
+/// The agent's progress. Whoever changes the machine holds its lock.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    pub(crate) phase: Phase,
+    /// An operator has made a request, so a live system does not hand over by itself.
+    pub(crate) is_attended: bool,
+    /// An operator has sent the configuration, so it may replace an installed node.
+    pub(crate) is_adopted: bool,
+    /// The directory with an image that the operator has sent.
+    pub(crate) upload: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Phase {
+    #[default]
+    Preparing,
+    /// Only another configuration can help.
+    Failed(String),
+    Started,
+    /// The machine is to go down, for this reason.
+    MustReboot(String),
+    Rebooting(String),
+}
+
+pub(crate) struct Machine {
+    /// `None` for a live system, and if the disk is not found.
+    pub(crate) system: Option<SystemDisk>,
+    pub(crate) version: String,
+    pub(crate) code: String,
+    report: Mutex<Report>,
+    progress: Mutex<Progress>,
+}
+
+impl Machine {
+    pub(crate) fn new() -> Self {
+        let release = read_text("/usr/lib/os-release");
+        let version = release.lines().find_map(|line| line.strip_prefix("IMAGE_VERSION="));
+        Self {
+            system: SystemDisk::find().ok().filter(|_| !is_live()),
+            version: version.unwrap_or_default().trim_matches('"').to_owned(),
+            code: new_code(),
+            report: Mutex::default(),
+            progress: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn report(&self) -> MutexGuard<'_, Report> {
+        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn seed(&self) -> Seed {
+        self.system
+            .as_ref()
+            .map_or_else(|| Seed::read(&Path::new(LIVE).join("seed")), SystemDisk::seed)
+    }
+
+    pub(crate) fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
+        if let Some(system) = &self.system {
+            return system.update_seed(change);
+        }
+        let mut seed = self.seed();
+        change(&mut seed);
+        seed.write(&Path::new(LIVE).join("seed"))
+    }
+
+    /// Returns the keys that are admitted. A medium that was left in a node may have one that has since been removed.
+    pub(crate) fn operators(&self) -> Vec<OperatorKey> {
+        let seed = self.seed();
+        let is_doubtful = seed.has_stale_operators || is_live() && installed_disk().is_some();
+        if is_doubtful { Vec::new() } else { seed.operators }
+    }
+}

@@ -1,0 +1,67 @@
+//! `muster-os` prepares a machine of Muster OS, starts `musterd` on it, and answers while that does not. The units in
+//! deploy/os call it. It is also the machine's driver (docs/guide/drivers.md).
+
+mod agent;
+mod boot;
+mod console;
+mod listeners;
+mod machine;
+mod requests;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use muster_boot::OTHER_IMAGE;
+use muster_config::DEFAULT_STATE_DIR;
+use muster_files::PRIVATE_MODE;
+use muster_os::paths::{STATUS, is_muster_os};
+use muster_os::run::{read_text, write_file};
+use muster_os::stored::MachineDefinition;
+use muster_os::system_disk::SystemDisk;
+use muster_os::{guard, host};
+
+use self::console::log;
+use self::machine::power;
+
+fn main() -> ExitCode {
+    let result = match std::env::args().nth(1).as_deref() {
+        _ if !is_muster_os() => Err("this machine does not run Muster OS".to_owned()),
+        Some("boot") => boot::prepare(),
+        Some("run") => agent::run(),
+        Some("stopped") => on_stopped(),
+        Some("reboot") => power("reboot"),
+        // The next boot erases a machine that is reset, and then switches it off.
+        Some("poweroff") if Path::new(DEFAULT_STATE_DIR).join("reset").exists() => power("reboot"),
+        Some("poweroff") => power("poweroff"),
+        Some("prepare" | "apply" | "status") => {
+            Err("Muster OS is upgraded by `musterctl upgrade --image`".to_owned())
+        }
+        _ => Err("usage: muster-os boot | run | stopped | reboot | poweroff".to_owned()),
+    };
+    result.map_or_else(
+        |why| {
+            log(&why);
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+/// Runs after each end of musterd.service.
+fn on_stopped() -> Result<(), String> {
+    let status = std::env::var("EXIT_STATUS").unwrap_or_default();
+    if status == OTHER_IMAGE.to_string() {
+        // If the entries cannot be written, a reboot would only lead here again.
+        guard::synchronize(SystemDisk::find()?.booted, guard::wanted_arguments(), false)?;
+        write_file(STATUS, "reboots into its other image", PRIVATE_MODE)?;
+        return power("reboot");
+    }
+    let log = read_text(Path::new(DEFAULT_STATE_DIR).join("log/musterd.log"));
+    let reason = log.lines().last().filter(|line| line.starts_with("musterd: "));
+    let reason = reason.unwrap_or("see `musterctl os logs`");
+    write_file(STATUS, format!("has stopped ({status}): {reason}"), PRIVATE_MODE)?;
+    // It may have ended during the trial of other settings.
+    MachineDefinition::read()
+        .map_or(Ok(false), |stored| host::apply_live(&stored.config()?.host))
+        .map(drop)
+}

@@ -1,0 +1,125 @@
+//! The requests of an admitted operator.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+use muster_files::PRIVATE_MODE;
+use muster_os::maintenance::messages::MaintenanceAction;
+use muster_os::paths::STATUS;
+use muster_os::run::{Attempted as _, mount, remove_file, run, write_file};
+use muster_os::stored::{self, MachineDefinition, is_member};
+use muster_os::system_disk::CONFIG_PARTITION;
+use muster_os::{image, install};
+
+use crate::agent::{check_new, hand_over};
+use crate::machine::{
+    Machine, Phase, Progress, STORAGE_PROBLEM, installed_disk, is_live, run_file,
+};
+
+/// Directory in memory for an image that is sent.
+const UPLOAD: &str = "/var/tmp/image";
+
+const INSTALLED_CONFIG: &str = "/run/muster-os/installed";
+
+/// Bytes at the end of the journal that are sent.
+const MAX_LOG: usize = 256 << 10;
+
+pub(crate) fn carry_out(
+    machine: &Machine,
+    action: MaintenanceAction,
+    upload: &mut dyn Read,
+) -> Result<String, String> {
+    let mut progress = machine.progress();
+    progress.is_attended = true;
+    match action {
+        MaintenanceAction::Apply { node_file, image_key, image } => {
+            progress.upload = (!image.is_empty()).then(|| receive_image(&image, upload)).transpose()?;
+            let outcome = apply(&mut progress, node_file)?;
+            machine.update_seed(|seed| seed.image_key = Some(image_key))?;
+            Ok(outcome)
+        }
+        MaintenanceAction::Logs { previous } => {
+            let boot = if previous { "--boot=-1" } else { "--boot=0" };
+            let text = run("journalctl", &["--no-pager", "--output=short-iso", "--lines=2000", boot])?;
+            Ok(text[text.ceil_char_boundary(text.len().saturating_sub(MAX_LOG))..].to_owned())
+        }
+        MaintenanceAction::Reboot => {
+            let installed = installed_disk().filter(|_| is_live());
+            let plain = || Phase::MustReboot("an operator has asked for it".to_owned());
+            progress.phase = installed.map_or_else(plain, |disk| hand_over(&disk.path));
+            Ok("reboots".to_owned())
+        }
+        MaintenanceAction::Wipe if machine.system.is_none() => Err(
+            "it does not run from its disk; to replace what is there, apply a configuration with machine.install.wipe: true"
+                .to_owned(),
+        ),
+        MaintenanceAction::Wipe => {
+            machine.update_seed(|seed| (seed.must_erase, seed.former_token) = (true, None))?;
+            progress.phase = Phase::MustReboot("it is to be erased".to_owned());
+            Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
+        }
+        MaintenanceAction::RecoverAdmin { key, name } => {
+            let disk = installed_disk().filter(|_| is_live());
+            let disk = disk.ok_or("it is no medium beside an installed node; boot one without a configuration")?;
+            mount(&disk.partition(CONFIG_PARTITION)?.path, INSTALLED_CONFIG, "ext4", "nodev,nosuid,noexec")?;
+            let written = write_file(Path::new(INSTALLED_CONFIG).join(stored::NEW_ADMIN), format!("{key} {name}"), PRIVATE_MODE);
+            run("umount", &[INSTALLED_CONFIG])?;
+            written?;
+            progress.phase = hand_over(&disk.path);
+            Ok("starts its node, which then consents to the new admin".to_owned())
+        }
+    }
+}
+
+/// Checks all that can be known before anything is written.
+fn apply(progress: &mut Progress, node_file: String) -> Result<String, String> {
+    if run_file(STORAGE_PROBLEM).exists() {
+        return Err("its state is unusable; `musterctl os wipe` erases it".to_owned());
+    }
+    if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
+        return Err("it is about to reboot".to_owned());
+    }
+    let before = MachineDefinition::read();
+    let definition =
+        MachineDefinition { node_file, cluster: before.map(|one| one.cluster).unwrap_or_default() };
+    let config = definition.config()?;
+    check_new(&config)?;
+    let outcome = if is_live() {
+        format!(
+            "installs itself on {}, and reboots",
+            install::choose_here(&config.install)?.summary()
+        )
+    } else if is_member() {
+        format!("starts again as {}", config.name)
+    } else {
+        format!("starts, and looks for the cluster {}", config.cluster.name)
+    };
+    if progress.phase == Phase::Started {
+        run("systemctl", &["stop", "musterd"])?;
+        remove_file(STATUS)?;
+    }
+    definition.store()?;
+    (progress.phase, progress.is_adopted) = (Phase::Preparing, true);
+    Ok(outcome)
+}
+
+fn receive_image(
+    files: &[(String, u64)],
+    upload: &mut dyn Read,
+) -> Result<std::path::PathBuf, String> {
+    fs::create_dir_all(UPLOAD).cannot("keep the image")?;
+    for (name, size) in files {
+        if !is_live() || !image::FILES.contains(&name.as_str()) {
+            return Err(
+                "it takes an image only for its installation; use `musterctl upgrade`".to_owned()
+            );
+        }
+        let file = File::create(Path::new(UPLOAD).join(name));
+        let copied = file.and_then(|mut file| io::copy(&mut (&mut *upload).take(*size), &mut file));
+        if copied.cannot("keep the image in memory")? != *size {
+            return Err("the image is incomplete".to_owned());
+        }
+    }
+    Ok(UPLOAD.into())
+}

@@ -1,0 +1,172 @@
+//! The entries of systemd-boot. It starts the one with the highest number that has tries left, and counts them in the
+//! file's name: `muster-7+2-1.conf`. No entry is ever the default, which would override an exhausted counter.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use muster_boot::BootSlot;
+use muster_files::PRIVATE_MODE;
+use rustix::fs::{FlockOperation, flock};
+
+use crate::image::OsImage;
+use crate::paths::RUN;
+use crate::run::{Attempted as _, names_in, read_text, remove_file, write_file};
+
+const DIRECTORY: &str = "loader/entries";
+
+/// The word before the arguments of the configuration in the kernel's command line.
+const MARKER: &str = "muster.extra=";
+
+const ON_TRIAL: &str = "# on trial\n";
+
+/// Boots of a new image, and boots in a row of a good one that end before it is checked.
+const TRIAL_TRIES: u32 = 2;
+const GOOD_TRIES: u32 = 3;
+
+/// What an entry starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BootEntry {
+    pub slot: BootSlot,
+    /// `machine.install.extraKernelArgs`.
+    pub arguments: Vec<String>,
+    /// It is not known to work. So if it cannot start `musterd`, it gives way.
+    pub is_on_trial: bool,
+}
+
+/// An entry on the disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredEntry {
+    pub entry: BootEntry,
+    pub tries_left: u32,
+    number: u64,
+    name: String,
+}
+
+impl BootEntry {
+    const fn tries(&self) -> u32 {
+        if self.is_on_trial { TRIAL_TRIES } else { GOOD_TRIES }
+    }
+
+    fn text(&self, image: &OsImage) -> String {
+        let OsImage { version, command_line, .. } = image;
+        let (slot, arguments) = (self.slot, self.arguments.join(" "));
+        let trial = if self.is_on_trial { ON_TRIAL } else { "" };
+        format!(
+            "{trial}title Muster OS {version}\nefi /EFI/muster/{slot}.efi\noptions {command_line} {MARKER} {arguments}\n"
+        )
+    }
+}
+
+impl StoredEntry {
+    fn parse(name: &str, text: &str) -> Option<Self> {
+        let (number, counter) =
+            name.strip_prefix("muster-")?.strip_suffix(".conf")?.split_once('+')?;
+        let after = |prefix| text.lines().find_map(|line| line.strip_prefix(prefix));
+        let entry = BootEntry {
+            slot: after("efi /EFI/muster/")?.strip_suffix(".efi")?.parse().ok()?,
+            arguments: arguments_in(after("options ")?),
+            is_on_trial: text.starts_with(ON_TRIAL),
+        };
+        let tries_left = counter.split('-').next()?.parse().ok()?;
+        Some(Self { entry, tries_left, number: number.parse().ok()?, name: name.to_owned() })
+    }
+
+    pub const fn is_unused(&self) -> bool {
+        self.tries_left == self.entry.tries()
+    }
+}
+
+fn arguments_in(line: &str) -> Vec<String> {
+    line.split_whitespace().skip_while(|word| *word != MARKER).skip(1).map(str::to_owned).collect()
+}
+
+/// Returns the arguments of the configuration that this kernel has.
+pub fn booted_arguments() -> Vec<String> {
+    arguments_in(&read_text("/proc/cmdline"))
+}
+
+/// An EFI system partition, mounted at this path.
+#[derive(Debug, Clone, Copy)]
+pub struct Esp<'a>(pub &'a Path);
+
+/// Excludes the other programs that change the entries, until the file is closed.
+pub fn lock() -> Result<File, String> {
+    let file = File::create(Path::new(RUN).join("entries.lock")).cannot("lock the boot entries")?;
+    flock(&file, FlockOperation::LockExclusive).cannot("lock the boot entries")?;
+    Ok(file)
+}
+
+impl Esp<'_> {
+    /// Returns the paths of a slot's UKI and of its description.
+    pub fn files_of(self, slot: BootSlot) -> [PathBuf; 2] {
+        ["efi", "json"].map(|ending| self.0.join(format!("EFI/muster/{slot}.{ending}")))
+    }
+
+    pub fn image(self, slot: BootSlot) -> Result<OsImage, String> {
+        OsImage::read(&self.files_of(slot)[1])
+    }
+
+    /// Returns the entries, the preferred one first.
+    pub fn entries(self) -> Vec<StoredEntry> {
+        let directory = self.0.join(DIRECTORY);
+        let parse = |name: String| StoredEntry::parse(&name, &read_text(directory.join(&name)));
+        let mut entries: Vec<_> = names_in(&directory).into_iter().filter_map(parse).collect();
+        entries.sort_unstable_by_key(|stored| std::cmp::Reverse(stored.number));
+        entries
+    }
+
+    /// Replaces the entries, with all their tries. After any step, the preferred one is the old or the new one.
+    pub fn replace(self, wanted: &[BootEntry]) -> Result<(), String> {
+        let old = self.entries();
+        let highest = old.first().map_or(0, |stored| stored.number) + wanted.len() as u64;
+        for (entry, number) in wanted.iter().zip((0..=highest).rev()) {
+            let path = self.0.join(format!("{DIRECTORY}/muster-{number}+{}.conf", entry.tries()));
+            write_file(path, entry.text(&self.image(entry.slot)?), PRIVATE_MODE)?;
+        }
+        old.iter().try_for_each(|stored| self.remove(stored))
+    }
+
+    pub fn remove(self, stored: &StoredEntry) -> Result<(), String> {
+        remove_file(self.0.join(DIRECTORY).join(&stored.name))
+    }
+
+    /// Takes the remaining tries from an entry.
+    pub fn exhaust(self, stored: &StoredEntry) -> Result<(), String> {
+        let directory = self.0.join(DIRECTORY);
+        let exhausted =
+            directory.join(format!("muster-{}+0-{}.conf", stored.number, stored.entry.tries()));
+        fs::rename(directory.join(&stored.name), exhausted).cannot("rename the boot entry")?;
+        muster_files::sync_directory(&directory).cannot("rename the boot entry")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_keep_their_order_their_format_and_their_counters() {
+        let root = tempfile::tempdir().unwrap();
+        let esp = Esp(root.path());
+        for slot in [BootSlot::A, BootSlot::B] {
+            write_file(&esp.files_of(slot)[1], muster_compat::sample("node/os-image.json"), 0o600)
+                .unwrap();
+        }
+        let new =
+            BootEntry { slot: BootSlot::B, arguments: vec!["a=b".to_owned()], is_on_trial: true };
+        let good = BootEntry { slot: BootSlot::A, arguments: Vec::new(), is_on_trial: false };
+        esp.replace(std::slice::from_ref(&good)).unwrap();
+        esp.replace(&[new.clone(), good.clone()]).unwrap();
+        let directory = root.path().join(DIRECTORY);
+        assert_eq!(names_in(&directory), ["muster-2+3.conf", "muster-3+2.conf"]);
+        muster_compat::check(
+            "node/os-entry.txt",
+            &fs::read(directory.join("muster-3+2.conf")).unwrap(),
+        );
+
+        esp.exhaust(&esp.entries()[0]).unwrap();
+        let read: Vec<_> =
+            esp.entries().into_iter().map(|one| (one.entry, one.tries_left)).collect();
+        assert_eq!(read, [(new, 0), (good, 3)]);
+    }
+}

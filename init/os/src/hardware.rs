@@ -1,0 +1,165 @@
+//! The disks, physical interfaces and ids of a machine, from sysfs and udev's database.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::run::{names_in, read_text};
+
+/// sysfs counts in these, whatever the disk's own are.
+const SECTOR: u64 = 512;
+
+/// UUIDs that boards have instead of their own.
+const PLACEHOLDER_UUIDS: [&str; 3] = [
+    "00000000-0000-0000-0000-000000000000",
+    "ffffffff-ffff-ffff-ffff-ffffffffffff",
+    "03000200-0400-0500-0006-000700080009",
+];
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Disk {
+    pub path: String,
+    pub bytes: u64,
+    pub model: String,
+    pub serial: String,
+    pub wwid: String,
+    pub is_read_only: bool,
+    /// Of a file system on the whole disk.
+    pub file_system: String,
+    pub label: String,
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Partition {
+    pub path: String,
+    pub number: u32,
+    pub bytes: u64,
+    /// Name and UUID in the partition table.
+    pub name: String,
+    pub uuid: String,
+    pub file_system: String,
+    pub label: String,
+}
+
+/// A physical network interface.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Link {
+    pub name: String,
+    /// Its own address, also in a bond.
+    pub mac: String,
+    pub driver: String,
+    pub bus_path: String,
+    pub has_carrier: bool,
+}
+
+impl Disk {
+    pub fn partition(&self, name: &str) -> Result<&Partition, String> {
+        let found = self.partitions.iter().find(|partition| partition.name == name);
+        found.ok_or_else(|| format!("{} has no partition {name}", self.path))
+    }
+
+    /// Describes it for a message.
+    pub fn summary(&self) -> String {
+        let size = format!("{} GB", self.bytes / 1_000_000_000);
+        let parts = [&size, &self.model, &self.serial].into_iter().filter(|part| !part.is_empty());
+        format!("{} ({})", self.path, parts.cloned().collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// Returns the properties that udev has found for a block device.
+fn properties(directory: &Path) -> BTreeMap<String, String> {
+    let text = read_text(format!("/run/udev/data/b{}", read_text(directory.join("dev"))));
+    let pairs = text.lines().filter_map(|line| line.strip_prefix("E:")?.split_once('='));
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+fn bytes_of(directory: &Path) -> u64 {
+    read_text(directory.join("size")).parse().unwrap_or(0_u64).saturating_mul(SECTOR)
+}
+
+fn partition(directory: &Path, name: &str) -> Option<Partition> {
+    let directory = directory.join(name);
+    let (number, mut known) =
+        (read_text(directory.join("partition")).parse().ok()?, properties(&directory));
+    let mut take = |key| known.remove(key).unwrap_or_default();
+    Some(Partition {
+        path: format!("/dev/{name}"),
+        number,
+        bytes: bytes_of(&directory),
+        name: take("ID_PART_ENTRY_NAME"),
+        uuid: take("ID_PART_ENTRY_UUID"),
+        file_system: take("ID_FS_TYPE"),
+        label: take("ID_FS_LABEL"),
+    })
+}
+
+/// Returns the disks and drives that have a medium.
+pub fn disks() -> Vec<Disk> {
+    let disk = |name: String| {
+        let directory = Path::new("/sys/block").join(&name);
+        let known = properties(&directory);
+        let first = |keys: &[&str]| {
+            keys.iter().find_map(|key| known.get(*key)).cloned().unwrap_or_default()
+        };
+        let is_visible =
+            directory.join("device").exists() && read_text(directory.join("hidden")) != "1";
+        let partitions = names_in(&directory).into_iter();
+        let disk = Disk {
+            path: format!("/dev/{name}"),
+            bytes: bytes_of(&directory),
+            // udev replaces spaces, and SCSI cuts the names of SATA disks short.
+            model: first(&["ID_MODEL"]).replace('_', " "),
+            serial: first(&["ID_SERIAL_SHORT", "ID_SERIAL"]),
+            wwid: Some(read_text(directory.join("device/wwid")))
+                .filter(|id| !id.is_empty())
+                .unwrap_or_else(|| first(&["ID_WWN"])),
+            is_read_only: read_text(directory.join("ro")) == "1" || name.starts_with("sr"),
+            file_system: first(&["ID_FS_TYPE"]),
+            label: first(&["ID_FS_LABEL"]),
+            partitions: partitions.filter_map(|name| partition(&directory, &name)).collect(),
+        };
+        (is_visible && disk.bytes > 0).then_some(disk)
+    };
+    names_in("/sys/block").into_iter().filter_map(disk).collect()
+}
+
+/// Returns the device that a name such as one below `/dev/disk/by-id` stands for.
+pub fn resolve(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+pub fn links() -> Vec<Link> {
+    let link = |name: String| {
+        let directory = Path::new("/sys/class/net").join(&name);
+        let last = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
+        let device = directory.join("device").canonicalize().ok()?;
+        // A virtio device is below the one on the bus.
+        let bus_path = device.ancestors().filter_map(last).find(|name| !name.starts_with("virtio"));
+        let addresses =
+            ["bonding_slave/perm_hwaddr", "address"].map(|file| read_text(directory.join(file)));
+        Some(Link {
+            mac: addresses.into_iter().find(|mac| !mac.is_empty())?,
+            driver: last(&resolve(&device.join("driver")))?,
+            bus_path: bus_path?,
+            has_carrier: read_text(directory.join("carrier")) == "1",
+            name,
+        })
+    };
+    names_in("/sys/class/net").into_iter().filter_map(link).collect()
+}
+
+/// Returns the SMBIOS UUID, if the machine has one of its own.
+pub fn uuid() -> Option<String> {
+    let uuid = read_text("/sys/class/dmi/id/product_uuid").to_ascii_lowercase();
+    (!uuid.is_empty() && !PLACEHOLDER_UUIDS.contains(&uuid.as_str())).then_some(uuid)
+}
+
+/// Returns the ids by which a patch selects this machine: its UUID, then its MAC addresses.
+pub fn machine_ids() -> Vec<String> {
+    uuid().into_iter().chain(links().into_iter().map(|link| link.mac)).collect()
+}

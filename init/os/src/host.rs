@@ -1,0 +1,113 @@
+//! Makes the machine what its [`HostConfig`] says.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use muster_config::HostConfig;
+use muster_files::PRIVATE_MODE;
+
+use crate::paths::RUN;
+use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
+use crate::{data_disks, entries, hardware, network};
+
+const NETWORK: &str = "/run/systemd/network";
+const RESOLVER: &str = "/run/systemd/resolved.conf.d/muster.conf";
+const CLOCK: &str = "/run/systemd/timesyncd.conf.d/muster.conf";
+
+/// The services read their files as other users.
+const PUBLIC_MODE: u32 = 0o644;
+
+/// File in [`RUN`] with the settings of this boot, and their problems.
+const BOOTED: &str = "booted.json";
+
+/// Reasons by the paths of fields.
+pub type HostProblems = BTreeMap<String, String>;
+
+/// Returns the interfaces that this machine cannot have. Changes nothing.
+pub fn network_problem(config: &HostConfig) -> Option<String> {
+    let problems = network::render(config, &hardware::links()).problems;
+    (!problems.is_empty()).then(|| problems.join("; "))
+}
+
+/// Writes the files of the network, the resolver and the clock, before those services start. Returns the names of the
+/// network's files that have changed or gone.
+pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {
+    let files = network::render(config, &hardware::links()).files;
+    let mut changed = Vec::new();
+    for name in names_in(NETWORK).into_iter().filter(|name| !files.contains_key(name)) {
+        remove_file(Path::new(NETWORK).join(&name))?;
+        changed.push(name);
+    }
+    for (name, text) in files {
+        changed.extend(update(&Path::new(NETWORK).join(&name), &text)?.then_some(name));
+    }
+    let servers: Vec<_> = config.nameservers.iter().flatten().map(ToString::to_string).collect();
+    let words = |list: &Option<Vec<String>>| list.as_deref().unwrap_or_default().join(" ");
+    let resolver = format!(
+        "[Resolve]\nDNS={}\nDomains={}\n",
+        servers.join(" "),
+        words(&config.search_domains)
+    );
+    changed.extend(update(Path::new(RESOLVER), &resolver)?.then(|| "systemd-resolved".to_owned()));
+    let clock = format!("[Time]\nNTP={}\n", words(&config.time_servers));
+    changed.extend(update(Path::new(CLOCK), &clock)?.then(|| "systemd-timesyncd".to_owned()));
+    Ok(changed)
+}
+
+fn update(path: &Path, text: &str) -> Result<bool, String> {
+    let differs = fs::read_to_string(path).ok().as_deref() != Some(text);
+    if differs {
+        write_file(path, text, PUBLIC_MODE)?;
+    }
+    Ok(differs)
+}
+
+/// Applies the settings that need no reboot. Returns true if that may have cut the machine off.
+pub fn apply_live(config: &HostConfig) -> Result<bool, String> {
+    let (services, files): (Vec<_>, Vec<_>) =
+        write_network(config)?.into_iter().partition(|name| name.starts_with("systemd-"));
+    // networkd neither changes nor deletes a device that it has created.
+    for device in files.iter().filter_map(|name| name.strip_prefix("10-")?.strip_suffix(".netdev"))
+    {
+        if Path::new("/sys/class/net").join(device).exists() {
+            run("networkctl", &["delete", "--", device])?;
+        }
+    }
+    if !files.is_empty() {
+        run("networkctl", &["reload"])?;
+    }
+    for service in services {
+        run("systemctl", &["restart", "--no-block", &service])?;
+    }
+    Ok(!files.is_empty())
+}
+
+/// Loads the modules, mounts the disks and sets the proxy, before `musterd` starts. It can be repeated.
+pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
+    let mut problems = HostProblems::new();
+    for module in config.modules.iter().flatten() {
+        let words =
+            ["--", &module.name].into_iter().chain(module.parameters.iter().map(String::as_str));
+        if let Err(why) = run("modprobe", &words.collect::<Vec<_>>()) {
+            problems.insert(format!("machine.kernel.modules.{}", module.name), why);
+        }
+    }
+    for disk in config.disks.iter().flatten() {
+        if let Err(why) = data_disks::provide(disk) {
+            problems.insert(format!("machine.disks.{}", disk.device.display()), why);
+        }
+    }
+    let variables = config.env.iter().flatten().map(|(name, value)| format!("{name}='{value}'\n"));
+    write_file(Path::new(RUN).join("proxy"), variables.collect::<String>(), PRIVATE_MODE)?;
+    let booted = HostConfig { kernel_args: Some(entries::booted_arguments()), ..config.clone() };
+    let record =
+        serde_json::to_vec(&(booted.at_boot(), &problems)).cannot("encode the settings")?;
+    write_file(Path::new(RUN).join(BOOTED), record, PRIVATE_MODE)?;
+    Ok(problems)
+}
+
+/// Returns what [`apply_at_boot`] has applied, and what it could not.
+pub fn booted() -> (HostConfig, HostProblems) {
+    serde_json::from_str(&read_text(Path::new(RUN).join(BOOTED))).unwrap_or_default()
+}

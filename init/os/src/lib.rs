@@ -1,0 +1,20 @@
+//! Muster OS on one machine: its disk, boot entries, installation, network and maintenance mode
+//! (docs/design/17-os.md). The program of this crate runs before and beside `musterd`. systemd does the work; this
+//! code decides and writes its files. Every function blocks, and every error is a message for the operator.
+
+pub mod data_disks;
+pub mod entries;
+pub mod guard;
+pub mod hardware;
+pub mod host;
+pub mod image;
+pub mod install;
+pub mod maintenance;
+pub mod managed_files;
+mod network;
+pub mod paths;
+pub mod run;
+pub mod seed;
+pub mod slot;
+pub mod stored;
+pub mod system_disk;

@@ -1,0 +1,111 @@
+//! The messages: JSON after its length in four bytes. The machine sends a [`Hello`], the caller one [`Request`], and the
+//! machine a [`Reply`]. Unknown fields are ignored.
+
+use std::io::{self, Read, Write};
+
+use muster_types::OperatorKey;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::hardware::{Disk, Link};
+
+/// Bytes of a message: `node.yaml` with JSON's escapes, or the end of a journal.
+const MAX_MESSAGE: usize = 2 << 20;
+
+/// What anybody may know about a machine in maintenance mode.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MachineDescription {
+    pub name: String,
+    pub version: String,
+    pub architecture: String,
+    pub uuid: Option<String>,
+    /// It runs from a medium.
+    pub is_live: bool,
+    /// What it waits for.
+    pub state: String,
+    pub disks: Vec<Disk>,
+    pub interfaces: Vec<Link>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Hello {
+    pub(super) machine: MachineDescription,
+    pub(super) code_proof: Vec<u8>,
+    pub(super) image_proof: Option<Vec<u8>>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Request {
+    pub(super) code_proof: Option<Vec<u8>>,
+    pub(super) action: MaintenanceAction,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum MaintenanceAction {
+    /// Take this `node.yaml`.
+    Apply {
+        node_file: String,
+        image_key: String,
+        /// Names and sizes of the files of an image to install. Their bytes follow after [`Reply::Continue`].
+        image: Vec<(String, u64)>,
+    },
+    Logs {
+        previous: bool,
+    },
+    /// Erase the state and the configuration.
+    Wipe,
+    Reboot,
+    /// Let the installed node consent to a new admin.
+    RecoverAdmin {
+        key: OperatorKey,
+        name: String,
+    },
+}
+
+/// Omits the values: two are secrets.
+impl std::fmt::Debug for MaintenanceAction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Apply { .. } => "apply",
+            Self::Logs { .. } => "logs",
+            Self::Wipe => "wipe",
+            Self::Reboot => "reboot",
+            Self::RecoverAdmin { .. } => "recover-admin",
+        })
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Reply {
+    /// The caller is admitted.
+    Continue,
+    Done(String),
+    /// It is not.
+    Refused(String),
+    Failed(String),
+}
+
+pub(super) fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes()[..], &json].concat())?;
+    stream.flush()
+}
+
+pub(super) fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<T> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_MESSAGE {
+        return Err(io::Error::other("the message is too long"));
+    }
+    let mut json = vec![0; length];
+    stream.read_exact(&mut json)?;
+    // serde's error would quote the message.
+    serde_json::from_slice(&json).map_err(|_| io::Error::other("the message is of another version"))
+}

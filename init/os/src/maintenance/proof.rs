@@ -1,0 +1,70 @@
+//! Proofs of a shared secret: an HMAC of the TLS session's exporter. A relay has two sessions, so it can pass none on.
+
+use data_encoding::{BASE32_NOPAD, HEXLOWER};
+use muster_pki::operator::OperatorIdentity;
+use ring::hmac;
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+/// Random bytes of a code. Anybody can get a proof to guess against, so 80 bits.
+const CODE_BYTES: usize = 10;
+
+/// The end of the session that makes a proof.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Prover {
+    Machine = 1,
+    Caller = 2,
+}
+
+/// The exporter of a session.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SessionBinding([u8; 32]);
+
+impl SessionBinding {
+    pub(super) fn of<T>(connection: &rustls::ConnectionCommon<T>) -> Result<Self, rustls::Error> {
+        connection
+            .export_keying_material([0; 32], b"EXPERIMENTAL-muster-maintenance-1", None)
+            .map(Self)
+    }
+
+    fn parts(self, secret: &str, prover: Prover) -> (hmac::Key, Vec<u8>) {
+        (
+            hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+            [&[prover as u8][..], &self.0].concat(),
+        )
+    }
+
+    pub(super) fn prove(self, secret: &str, prover: Prover) -> Vec<u8> {
+        let (key, message) = self.parts(secret, prover);
+        hmac::sign(&key, &message).as_ref().to_vec()
+    }
+
+    pub(super) fn check(self, secret: &str, prover: Prover, proof: &[u8]) -> bool {
+        let (key, message) = self.parts(secret, prover);
+        hmac::verify(&key, &message, proof).is_ok()
+    }
+}
+
+/// Returns a new code for the console, such as `ABCD-EFGH-IJKL-MNOP`.
+pub fn new_code() -> String {
+    let mut bytes = [0; CODE_BYTES];
+    SystemRandom::new().fill(&mut bytes).expect("the kernel has random bytes");
+    normalize_code(&BASE32_NOPAD.encode(&bytes))
+}
+
+/// Returns a code as the console shows it. It has no 0, 1 and 8, so these are the letters that look like them.
+pub fn normalize_code(typed: &str) -> String {
+    let letters = typed.chars().filter(char::is_ascii_alphanumeric).map(|c| match c {
+        '0' => 'O',
+        '1' => 'I',
+        '8' => 'B',
+        c => c.to_ascii_uppercase(),
+    });
+    let letters: Vec<_> = letters.collect();
+    letters.chunks(4).map(String::from_iter).collect::<Vec<_>>().join("-")
+}
+
+/// Returns the secret that an operator's images have. It does not reveal the operator's key.
+pub fn image_key(operator: &OperatorIdentity) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, operator.to_pem().as_bytes());
+    HEXLOWER.encode(hmac::sign(&key, b"muster-os image 1").as_ref())
+}

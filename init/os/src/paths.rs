@@ -1,0 +1,31 @@
+//! Paths on Muster OS. Those of the image are in deploy/os.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// Definitions of the system disk's partitions, for `systemd-repart`.
+pub const PARTITIONS: &str = "/usr/lib/muster-os/repart.d";
+
+/// The programs of Kubernetes, and etcd.
+pub const BUNDLED: &str = "/usr/lib/muster";
+
+/// Mount point of the EFI system partition.
+pub const ESP: &str = "/boot";
+
+/// Mount point of the partition with `node.yaml`.
+pub const CONFIG: &str = "/config";
+
+/// Files of this boot.
+pub const RUN: &str = "/run/muster-os";
+
+/// A line about what `musterd` waits for, or why it has stopped.
+pub const STATUS: &str = "/run/muster-os/status";
+
+/// The seed, and the small files of the image. Only a live system has it.
+pub const LIVE: &str = "/run/muster-live";
+
+/// Returns true if this machine runs Muster OS.
+pub fn is_muster_os() -> bool {
+    static FOUND: LazyLock<bool> = LazyLock::new(|| Path::new(PARTITIONS).is_dir());
+    *FOUND
+}

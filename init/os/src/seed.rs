@@ -1,0 +1,126 @@
+//! The seed: a region of fixed size in each medium and on each system disk, with what a machine knows before it has a
+//! file system. It is found by its first bytes, so one code fills a disk image, an ISO and a PXE file.
+//!
+//! Format: [`MAGIC`], the length of the JSON in 8 decimal digits, its BLAKE3 digest in hexadecimal, the JSON, zeros.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use muster_boot::Digest;
+use muster_types::OperatorKey;
+use serde::{Deserialize, Serialize};
+
+use crate::run::Attempted as _;
+
+/// Bytes of the region.
+pub const SIZE: usize = 1 << 20;
+
+const MAGIC: &[u8] = b"muster-os seed 1";
+const LENGTH_DIGITS: usize = 8;
+const DIGEST_DIGITS: usize = 64;
+
+/// Bytes that are copied at a time, and the smallest hole.
+const PIECE: usize = 256 << 10;
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Seed {
+    /// `node.yaml`, until the first boot has moved it.
+    pub node_file: Option<String>,
+    /// The admins who may use the maintenance mode.
+    pub operators: Vec<OperatorKey>,
+    /// The machine is a worker, which does not learn when one of them is removed.
+    pub has_stale_operators: bool,
+    /// With it the machine proves to an operator that it is theirs. It opens nothing.
+    pub image_key: Option<String>,
+    /// State and configuration are to be erased.
+    pub must_erase: bool,
+    /// They were erased once.
+    pub was_erased: bool,
+    /// Id of the token before a reset. With that one, the machine founds no cluster.
+    pub former_token: Option<String>,
+}
+
+/// Omits the values: two are secrets.
+impl std::fmt::Debug for Seed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Seed").field("operators", &self.operators).finish_non_exhaustive()
+    }
+}
+
+impl Seed {
+    /// Returns the whole region.
+    pub fn encode(&self) -> Result<Vec<u8>, String> {
+        let json = serde_json::to_vec(self).cannot("encode the seed")?;
+        let head = format!("{:0LENGTH_DIGITS$}{}", json.len(), Digest::of(&json));
+        let mut region = [MAGIC, head.as_bytes(), &json].concat();
+        if region.len() > SIZE {
+            return Err(format!("the configuration needs more than the {SIZE} bytes of the seed"));
+        }
+        region.resize(SIZE, 0);
+        Ok(region)
+    }
+
+    /// Reads the start of a region. The build leaves an empty one: the first bytes, then zeros.
+    fn decode(region: &[u8]) -> Option<Self> {
+        let rest = region.strip_prefix(MAGIC)?;
+        let (length, rest) = rest.split_at_checked(LENGTH_DIGITS)?;
+        let (digest, rest) = rest.split_at_checked(DIGEST_DIGITS)?;
+        if region.len() == SIZE && region[MAGIC.len()..] == vec![0; SIZE - MAGIC.len()] {
+            return Some(Self::default());
+        }
+        let json = rest.get(..str::from_utf8(length).ok()?.parse().ok()?)?;
+        let is_whole = Digest::of(json).to_string().as_bytes() == digest;
+        serde_json::from_slice(json).ok().filter(|_| is_whole)
+    }
+
+    fn read_at(file: &File, offset: u64) -> Option<Self> {
+        let mut region = vec![0; SIZE];
+        file.read_exact_at(&mut region, offset).ok()?;
+        Self::decode(&region)
+    }
+
+    /// Reads a partition or a file. A damaged seed is an empty one, which leaves the code of the console.
+    pub fn read(path: &Path) -> Self {
+        File::open(path).ok().and_then(|file| Self::read_at(&file, 0)).unwrap_or_default()
+    }
+
+    /// Overwrites the region in a partition.
+    pub fn write(&self, path: &Path) -> Result<(), String> {
+        let region = self.encode()?;
+        let opened = File::options().write(true).open(path);
+        let written =
+            opened.and_then(|file| file.write_all_at(&region, 0).and_then(|()| file.sync_all()));
+        written.cannot(format!("write {}", path.display()))
+    }
+
+    /// Copies an image into an empty file, with holes for its zeros, and with this seed in place of its own.
+    pub fn copy_into_image(&self, from: &File, to: &File) -> Result<(), String> {
+        let (region, length) = (self.encode()?, from.metadata().cannot("read the image")?.len());
+        let (mut piece, zeros) = (vec![0; PIECE + MAGIC.len()], vec![0; PIECE + MAGIC.len()]);
+        let (mut offset, mut found) = (0, Vec::new());
+        // A file system without holes reports all as data.
+        while let Ok(data) = rustix::fs::seek(from, rustix::fs::SeekFrom::Data(offset)) {
+            // The pieces overlap, so that the first bytes of a seed are whole in one.
+            let size =
+                usize::try_from(length - data).map_or(piece.len(), |left| left.min(piece.len()));
+            let piece = &mut piece[..size];
+            from.read_exact_at(piece, data).cannot("read the image")?;
+            if *piece != zeros[..size] {
+                to.write_all_at(piece, data).cannot("write the image")?;
+                let starts = memchr::memmem::find_iter(piece, MAGIC).filter(|at| *at < PIECE);
+                found.extend(starts.map(|at| data + at as u64));
+            }
+            offset = data + PIECE as u64;
+        }
+        found.retain(|at| Self::read_at(from, *at).is_some());
+        let [at] = found[..] else {
+            return Err("it is no image of Muster OS, or it is compressed or incomplete".to_owned());
+        };
+        to.set_len(length).and_then(|()| to.write_all_at(&region, at)).cannot("write the image")
+    }
+}

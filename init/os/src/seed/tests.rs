@@ -1,0 +1,50 @@
+use proptest::prelude::*;
+
+use super::*;
+
+fn seed() -> Seed {
+    let key = muster_types::PublicKey::from_bytes([1; 32]).into();
+    Seed { node_file: Some("machine: {}\n".to_owned()), operators: vec![key], ..Seed::default() }
+}
+
+fn copy(image: &[u8]) -> Result<Vec<u8>, String> {
+    let (from, to) = (tempfile::tempfile().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    from.write_all_at(image, 0).unwrap();
+    seed().copy_into_image(&from, to.as_file())?;
+    Ok(std::fs::read(to.path()).unwrap())
+}
+
+#[test]
+fn a_seed_keeps_its_format() {
+    let region = seed().encode().unwrap();
+    let used = region.iter().position(|byte| *byte == 0).unwrap();
+    assert_eq!(
+        Seed::decode(&muster_compat::check("node/os-seed.txt", &region[..used])),
+        Some(seed())
+    );
+}
+
+#[test]
+fn only_the_seed_of_an_image_changes_wherever_it_lies() {
+    let empty = [MAGIC, &vec![0; SIZE - MAGIC.len()]].concat();
+    for at in [100, PIECE - 5, PIECE, 3 * PIECE + 1] {
+        // A program in the image has the first bytes too.
+        let before = [MAGIC, &vec![7; at - MAGIC.len()]].concat();
+        let image = |region: &[u8]| [&before, region, b"end", &vec![0; 2 * PIECE]].concat();
+        let filled = copy(&image(&empty)).unwrap();
+        assert!(filled == image(&seed().encode().unwrap()), "at {at}");
+        assert!(copy(&filled).unwrap() == filled, "a filled image can be filled again");
+    }
+    for other in [vec![], vec![7; SIZE], empty[..SIZE - 1].to_vec(), empty.repeat(2)] {
+        assert!(copy(&other).unwrap_err().contains("no image of Muster OS"));
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_seed_is_never_read_as_another(at in 0..400_usize, byte: u8, length in 0..500_usize) {
+        let mut region = seed().encode().unwrap();
+        region[at] = byte;
+        prop_assert!(Seed::decode(&region[..length]).is_none_or(|read| read == seed()));
+    }
+}

@@ -1,0 +1,142 @@
+//! The files on the configuration partition. It outlives the state, and every boot begins with it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use muster_boot::Digest;
+use muster_config::{ConfigDocument, DEFAULT_STATE_DIR, HostConfig, NodeConfig};
+use muster_files::PRIVATE_MODE;
+use muster_pki::token::Token;
+use muster_types::NodeName;
+
+use crate::hardware::machine_ids;
+use crate::paths::CONFIG;
+use crate::run::{Attempted as _, read_text, write_file};
+
+pub const NODE_FILE: &str = "node.yaml";
+/// The node's name, once it is chosen.
+pub const NAME: &str = "name";
+/// The last settings of the cluster's configuration that did not cut the node off.
+const CLUSTER_SETTINGS: &str = "cluster.json";
+/// The digest of the settings that did.
+pub const REVERTED: &str = "reverted";
+/// The kernel's arguments with which the machine did not boot.
+pub const FAILED_ARGUMENTS: &str = "failed-arguments";
+/// Exists if the machine was reset, and has the token of that cluster again.
+pub const JOIN_ONLY: &str = "join-only";
+/// Key and name of a new admin, to which this machine consents.
+pub const NEW_ADMIN: &str = "new-admin";
+
+pub fn path(name: &str) -> PathBuf {
+    Path::new(CONFIG).join(name)
+}
+
+pub fn write(name: &str, text: &str) -> Result<(), String> {
+    write_file(path(name), text, PRIVATE_MODE)
+}
+
+/// Returns true if the node has joined a cluster.
+pub fn is_member() -> bool {
+    Path::new(DEFAULT_STATE_DIR).join("membership.json").exists()
+}
+
+/// All that defines this machine.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MachineDefinition {
+    pub node_file: String,
+    pub cluster: HostConfig,
+}
+
+/// Omits `node.yaml`, which has the token.
+impl std::fmt::Debug for MachineDefinition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MachineDefinition").field("cluster", &self.cluster).finish_non_exhaustive()
+    }
+}
+
+impl MachineDefinition {
+    /// That of a machine that has no cluster yet.
+    pub fn new(node_file: String) -> Self {
+        Self { node_file, cluster: HostConfig::default() }
+    }
+
+    /// Returns `None` for a machine without `node.yaml`.
+    pub fn read() -> Option<Self> {
+        let node_file = fs::read_to_string(path(NODE_FILE)).ok()?;
+        let cluster = serde_json::from_str(&read_text(path(CLUSTER_SETTINGS))).unwrap_or_default();
+        Some(Self { node_file, cluster })
+    }
+
+    pub fn store(&self) -> Result<(), String> {
+        write(
+            CLUSTER_SETTINGS,
+            &serde_json::to_string(&self.cluster).cannot("encode the settings")?,
+        )?;
+        write(NODE_FILE, &self.node_file)
+    }
+
+    pub fn digest(&self) -> String {
+        Digest::of(serde_json::json!([self.node_file, self.cluster]).to_string().as_bytes())
+            .to_string()
+    }
+
+    /// Parses `node.yaml` for this machine. A member needs no token.
+    pub fn document(&self) -> Result<ConfigDocument, String> {
+        let check = |text: &str| text.trim().parse::<Token>().map(drop).map_err(|e| e.to_string());
+        let parsed = ConfigDocument::parse(&self.node_file, &check).or_else(|error| {
+            if is_member() {
+                ConfigDocument::parse_without_token(&self.node_file)
+            } else {
+                Err(error)
+            }
+        });
+        Ok(parsed.map_err(|error| error.in_file(NODE_FILE))?.on_machine(&machine_ids()))
+    }
+
+    /// Returns the name that the machine has or is given; `None` if it is still to be chosen.
+    pub fn name(&self) -> Result<Option<NodeName>, String> {
+        let (stored, given) = (read_text(path(NAME)).parse().ok(), self.document()?.hostname());
+        Ok(if is_member() { stored.or(given) } else { given.or(stored) })
+    }
+
+    /// Returns the configuration under its name, or else under that of its hardware.
+    pub fn config(&self) -> Result<NodeConfig, String> {
+        let name = self.name()?.unwrap_or_else(|| hardware_name(&machine_ids()));
+        let config = self.document()?.effective(&name).map_err(|error| error.in_file(NODE_FILE))?;
+        check_for_os(&config)?;
+        Ok(NodeConfig { host: config.host.clone().with(self.cluster.clone()), ..config })
+    }
+}
+
+/// Refuses paths that Muster OS does not have, or that would run programs from outside of its image.
+pub fn check_for_os(config: &NodeConfig) -> Result<(), String> {
+    let kubernetes = config.kubernetes.as_ref();
+    let is_bundled =
+        kubernetes.is_none_or(|one| one.binaries.as_os_str() == muster_config::BUNDLED);
+    let refused = [
+        (config.state_dir != Path::new(DEFAULT_STATE_DIR), "remove machine.stateDir"),
+        (config.etcd.binary.is_some(), "remove machine.etcd.binary"),
+        (!is_bundled, "set machine.kubernetes.binaries to `bundled`"),
+        (
+            kubernetes.is_some_and(|one| one.cri_socket.is_some()),
+            "remove machine.kubernetes.criSocket",
+        ),
+    ];
+    match refused.iter().find(|(is_refused, _)| *is_refused) {
+        Some((_, remedy)) => {
+            Err(format!("Muster OS has its own programs and directories; {remedy}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns a name that is the same at each boot. All ids count, because some boards share their UUID.
+pub fn hardware_name(ids: &[String]) -> NodeName {
+    let digest = Digest::of(ids.join(" ").as_bytes()).to_string();
+    format!("muster-{}", &digest[..8]).parse().expect("a word and digits are a node name")
+}
+
+/// Returns the id of the token in a configuration.
+pub fn token_id(config: &NodeConfig) -> String {
+    config.token.expose().trim().split('.').next().unwrap_or_default().to_owned()
+}

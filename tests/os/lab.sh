@@ -1,0 +1,89 @@
+# shellcheck shell=bash
+# Emulated machines on one bridge, in a network namespace without a route out; sourced. `work` has their files.
+# Machine N has the MAC address 52:54:00:00:00:0N, and gets 10.99.0.1N by DHCP.
+# shellcheck disable=SC2154 # variables of os.sh
+
+fail() { echo "FAILED: $*" >&2 && exit 1; }
+
+# Repeats a command until it succeeds: seconds, command.
+eventually() {
+  local until=$((SECONDS + $1))
+  until "${@:2}" &>"$work/last"; do
+    ((SECONDS < until)) || { cat "$work/last" && fail "not within $1 s: ${*:2}"; }
+    sleep 2
+  done
+}
+
+# Succeeds if a command succeeds and prints this pattern.
+prints() {
+  local output
+  output=$("${@:2}" 2>&1) && grep -Eq -- "$1" <<<"$output" && return
+  echo "expected /$1/ from ${*:2}: $output" >&2 && return 1
+}
+
+# Succeeds if a command fails and prints this pattern.
+refuses() {
+  local output
+  ! output=$("${@:2}" 2>&1) && grep -Eq -- "$1" <<<"$output" && return
+  echo "expected a failure with /$1/ from ${*:2}: $output" >&2 && return 1
+}
+
+# Makes the bridge, and a DHCP server without DNS. Its time server does not exist. Arguments: further options.
+start_network() {
+  ip link set lo up
+  ip link add lab type bridge
+  ip address add 10.99.0.1/24 dev lab
+  ip link set lab up
+  local n hosts=()
+  for n in {1..9}; do hosts+=("--dhcp-host=52:54:00:00:00:0$n,10.99.0.1$n"); done
+  dnsmasq --conf-file=/dev/null --port=0 --interface=lab --bind-interfaces --no-ping --user=root \
+    --dhcp-range=10.99.0.100,10.99.0.200 --dhcp-option=option:ntp-server,10.99.0.250 \
+    --dhcp-leasefile="$work/leases" --pid-file="$work/dnsmasq.pid" "${hosts[@]}" "$@"
+}
+
+# Adds a port to the bridge, and the options of its network card to `card`: name, MAC address.
+add_card() {
+  ip link show "$1" &>/dev/null || { ip tuntap add "$1" mode tap && ip link set "$1" master lab up; }
+  card+=(-netdev "tap,id=$1,ifname=$1,script=no,downscript=no" -device "virtio-net-pci,netdev=$1,mac=$2,romfile=")
+}
+
+# Starts machine N. Its disk is $work/N.disk. Arguments: N, further options of QEMU.
+power_on() {
+  local n=$1 card=()
+  add_card "tap$n" "52:54:00:00:00:0$n"
+  [[ -e $work/$n.vars ]] || cp /usr/share/OVMF/OVMF_VARS_4M.fd "$work/$n.vars"
+  qemu-system-x86_64 -machine q35 -cpu qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq -m "${memory:-1536}" \
+    -nodefaults -display none -daemonize -pidfile "$work/$n.pid" -uuid "00000000-0000-4000-8000-00000000000$n" \
+    -chardev "file,id=console,path=$work/$n.console,append=on" -serial chardev:console \
+    -monitor "unix:$work/$n.monitor,server,nowait" -device i6300esb -device virtio-rng-pci "${card[@]}" \
+    -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd \
+    -drive "if=pflash,format=raw,file=$work/$n.vars" "${@:2}" \
+    -drive "if=none,id=disk,format=raw,cache=unsafe,discard=unmap,file=$work/$n.disk" \
+    -device "virtio-blk-pci,drive=disk,serial=system-$n,bootindex=1"
+}
+
+cut_power() {
+  local pid
+  pid=$(cat "$work/$1.pid" 2>/dev/null) || return 0
+  kill -KILL "$pid" 2>/dev/null || true
+  tail --pid "$pid" -s 0.1 -f /dev/null
+  rm -f "$work/$1.pid"
+}
+
+# Ends everything that was started here.
+stop_lab() {
+  local file
+  for file in "$work"/*.pid; do [[ ! -e $file ]] || cut_power "$(basename "$file" .pid)"; done
+}
+
+monitor() { socat - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r'; }
+
+console() { tr -d '\r' <"$work/$1.console"; }
+
+# Waits for a line on the console of machine N: N, pattern.
+shows() { eventually 1200 grep -Eaq -- "$2" "$work/$1.console"; }
+
+# From now on, `console` and `shows` see only new lines.
+forget_console() { cat "$work/$1.console" >>"$work/$1.earlier" && : >"$work/$1.console"; }
+
+code_of() { console "$1" | awk '$1 == "code" { code = $2 } END { print code }'; }
