@@ -48,7 +48,7 @@ pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'stat
         }
     }
     // `-o FILE`, as for a compiler.
-    if words.starts_with(&["release", "build"])
+    if [["release", "build"], ["os", "image"]].iter().any(|command| words.starts_with(command))
         && let Some(at) = texts.iter().rposition(|text| text == "-o" || text == "--output")
         && texts.get(at + 1).is_some_and(|file| OutputFormat::from_str(file, true).is_err())
     {

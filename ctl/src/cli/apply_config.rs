@@ -1,17 +1,22 @@
-//! `apply-config`: a machine document for some nodes, as in talosctl.
+//! `apply-config`: a machine document for some nodes, as in talosctl, or `node.yaml` for machines in maintenance mode.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use muster_os::maintenance::PORT;
 
 use super::config::{ApplyOptions, Layer, apply_path, apply_to_members};
 use super::failure::{CommandError, CommandFailure, ExitCode};
+use super::os::{Adopt, MachineAccessOptions, is_in_maintenance};
 use crate::client::{ApiClient, NodeArgument};
+use crate::context::{ClusterContext, ContextError};
 use crate::output::Printer;
 
-/// Make a machine document of Talos the patch of the nodes of --node; without --node, the same as `config apply`
+/// Adopt the machines of --node in maintenance mode, or make a machine document of Talos the patch of these members; without --node, the same as `config apply`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
+    musterctl apply-config --node 10.0.0.11 --file prod/node.yaml    after: musterctl discover\n  \
     musterctl apply-config --node 10.0.0.21 --file worker.yaml --dry-run\n  \
     musterctl apply-config -n worker-1 -f worker.yaml -p @rack-a.yaml --mode try")]
 pub(crate) struct ApplyConfig {
@@ -25,13 +30,24 @@ pub(crate) struct ApplyConfig {
     nodes: Vec<NodeArgument>,
     #[command(flatten)]
     options: ApplyOptions,
+    #[command(flatten)]
+    access: MachineAccessOptions,
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("--config-patch needs --node\ntry: musterctl patch machineconfig -p PATCH, for all nodes")]
-struct PatchWithoutNode;
+enum ApplyConfigError {
+    #[error(
+        "--config-patch needs --node\ntry: musterctl patch machineconfig -p PATCH, for all nodes"
+    )]
+    PatchWithoutNode,
+    #[error(
+        "a machine in maintenance mode is named by its address, and takes a whole node.yaml without a dry run or a patch\n\
+         try: musterctl apply-config --node ADDRESS --file node.yaml; it checks the file before it writes anything"
+    )]
+    NoAdoption,
+}
 
-impl CommandError for PatchWithoutNode {
+impl CommandError for ApplyConfigError {
     fn exit_code(&self) -> ExitCode {
         ExitCode::Usage
     }
@@ -41,14 +57,30 @@ impl ApplyConfig {
     /// `api` connects to the cluster.
     pub(crate) async fn run<E: Into<CommandFailure>>(
         self,
+        context: impl FnOnce() -> Result<ClusterContext, ContextError>,
         api: impl FnOnce() -> Result<ApiClient, E>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { file, config_patch, nodes, options } = self;
+        let Self { file, config_patch, nodes, options, access } = self;
+        let addresses = nodes.iter().filter_map(|node| match node {
+            NodeArgument::Address(address) => Some(SocketAddr::new(*address, PORT)),
+            _ => None,
+        });
+        let addresses: Vec<_> = addresses.collect();
+        if access.code
+            || access.insecure
+            || addresses.first().is_some_and(|at| is_in_maintenance(*at))
+        {
+            if addresses.len() != nodes.len().max(1) || options.dry_run || !config_patch.is_empty()
+            {
+                return Err(ApplyConfigError::NoAdoption.into());
+            }
+            return Adopt { addresses, file, access }.run(&context()?, out).await;
+        }
         let api = || api().map_err(Into::into);
         if nodes.is_empty() {
             if !config_patch.is_empty() {
-                return Err(PatchWithoutNode.into());
+                return Err(ApplyConfigError::PatchWithoutNode.into());
             }
             return apply_path(&mut api()?, &file, &options, out).await;
         }

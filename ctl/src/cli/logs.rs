@@ -22,7 +22,7 @@ const DEFAULT_TAIL: u32 = 100;
     musterctl logs musterd -n all -f               follow every node's musterd\n  \
     musterctl logs etcd -n all --since 10m --grep error")]
 pub(crate) struct Logs {
-    /// Name of the unit, as `musterctl services` lists it
+    /// Name of the unit, as `musterctl services` lists it; on Muster OS also `journal`
     #[arg(value_name = "UNIT", add = candidates::units())]
     unit: String,
     /// Continue with new lines, across restarts of the unit
@@ -37,6 +37,9 @@ pub(crate) struct Logs {
     /// Only lines that contain this text
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
+    /// With the unit `journal` of Muster OS: the boot before
+    #[arg(short, long, conflicts_with = "follow")]
+    previous: bool,
 }
 
 impl Logs {
@@ -45,13 +48,14 @@ impl Logs {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { unit, follow, tail, since, grep } = self;
+        let Self { unit, follow, tail, since, grep, previous } = self;
         let request = LogsRequest {
             unit,
             follow,
             tail: parse::TailLines::lines(tail, since, DEFAULT_TAIL),
             since_ms: since.map(parse::milliseconds).unwrap_or_default(),
             contains: grep.unwrap_or_default(),
+            previous_boot: previous,
         };
         let what = "read the log";
         let mut printer = LinePrinter::new(!api.names_one_node());

@@ -35,6 +35,7 @@ mod machine;
 mod members;
 mod node;
 mod operator;
+mod os;
 mod parse;
 mod pki;
 mod probe;
@@ -86,6 +87,7 @@ use self::machine::MachineCommand;
 use self::members::Members;
 use self::node::NodeCommand;
 use self::operator::OperatorCommand;
+use self::os::{Discover, OsCommand};
 use self::pki::{PkiCommand, RotateCa};
 use self::probe::ProbeCommand;
 use self::recover::Recover;
@@ -202,6 +204,9 @@ enum Command {
     #[command(name = "upgrade-k8s")]
     UpgradeKubernetes(UpgradeKubernetes),
     #[command(subcommand)]
+    Os(OsCommand),
+    Discover(Discover),
+    #[command(subcommand)]
     Cluster(ClusterCommand),
     #[command(subcommand)]
     Context(ContextCommand),
@@ -270,6 +275,7 @@ impl Command {
             Self::Config(config) => config.takes_node(),
             Self::Etcd(etcd) => etcd.takes_node(),
             Self::Upgrade(upgrade) => upgrade.takes_node(),
+            Self::Os(os) => os.takes_node(),
             Self::Init(_)
             | Self::Members(_)
             | Self::Health(_)
@@ -289,6 +295,7 @@ impl Command {
             | Self::Components(_)
             | Self::Debug(_)
             | Self::Rollout(_)
+            | Self::Discover(_)
             | Self::Cluster(_)
             | Self::Context(_)
             | Self::Man { .. }
@@ -389,7 +396,7 @@ async fn execute(
         Command::Files(files) => files.run(&mut api()?, out).await,
         Command::Probe(probe) => probe.run(&mut api()?, out).await,
         Command::Config(config) => config.run(api, &global.endpoints, out).await,
-        Command::ApplyConfig(apply) => apply.run(api, out).await,
+        Command::ApplyConfig(apply) => apply.run(|| context(global), api, out).await,
         Command::Patch(patch) => patch.run(&mut api()?, out).await,
         Command::RotateCa(rotate) => rotate.run(&mut api()?, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,
@@ -409,6 +416,8 @@ async fn execute(
         Command::Rollback(rollback) => rollback.run(&mut api()?, out).await,
         Command::Events(events) => events.run(&mut api()?, out).await,
         Command::Rollout(rollout) => rollout.run(&mut api()?, out).await,
+        Command::Os(os) => os.run(|| context(global), api, out).await,
+        Command::Discover(discover) => discover.run(out),
         Command::Cluster(cluster) => {
             cluster.run(&ContextStore::of_user()?, global.timeout, out).await
         }
@@ -449,8 +458,11 @@ fn context(global: &Global) -> Result<ClusterContext, ContextError> {
 }
 
 fn api(global: &Global) -> Result<ApiClient, ContextError> {
-    let context = context(global)?;
+    let mut context = context(global)?;
     let timeout = global.timeout.unwrap_or(CALL_TIMEOUT);
+    if global.endpoints.is_empty() {
+        os::find_endpoints(&mut context, timeout)?;
+    }
     Ok(ApiClient::new(context, global.endpoints.clone(), global.nodes.clone(), timeout))
 }
 

@@ -120,6 +120,29 @@ impl TokenCommand {
     }
 }
 
+/// Makes the cluster admit workers with a token that is on a medium.
+pub(super) async fn admit_workers(
+    token: &Token,
+    ttl: Duration,
+    api: &mut ApiClient,
+) -> Result<(), CallError> {
+    let message = CreateTokenRequest {
+        id: token.id().to_string(),
+        verifier: token.verifier().to_bytes().to_vec(),
+        roles: vec![NodeRole::Worker.into()],
+        ttl_ms: parse::milliseconds(ttl),
+        description: "a medium of Muster OS".to_owned(),
+        ..CreateTokenRequest::default()
+    };
+    let call = api.call(
+        CallIdempotency::Idempotent,
+        "create the token",
+        message,
+        async |client, request| client.create_token(request).await,
+    );
+    call.await.map(drop)
+}
+
 impl Create {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let token = Token::generate_join_only();

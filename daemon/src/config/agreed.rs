@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use muster_config::{ANY_REGISTRY, ClusterConfig, NodeSettings, RequiredDevices};
+use muster_config::{ANY_REGISTRY, ClusterConfig, ManagedFile, NodeSettings, RequiredDevices};
 use muster_init::settings::{MachineSettings, ManagedResource, ResourceContent};
 use muster_kubernetes::host::REGISTRY_CONFIG_DIR;
 use muster_messages::node::ConfigFile;
+use muster_os::paths::is_muster_os;
 use muster_state::ClusterState;
 use muster_types::Role;
 
@@ -40,7 +41,8 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
     let parameters = sysctls.into_iter().map(|(path, value)| {
         (ManagedResource::KernelParameter(path), ResourceContent::of_kernel_parameter(&value))
     });
-    let files = files.into_iter().map(|(path, file)| {
+    let files = files.into_iter().filter(|(path, file)| refusal(path, file).is_none());
+    let files = files.map(|(path, file)| {
         (ManagedResource::File(path), ResourceContent::of_file(&file.content, file.mode))
     });
     let mirrors = kubernetes.mirrors.iter().filter(|_| has_kubernetes);
@@ -48,6 +50,11 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
         mirrors.map(|(registry, urls)| hosts_file(registry, urls)).collect();
     all.extend(parameters.chain(files));
     all
+}
+
+/// Returns the reason why this machine must not have a file.
+fn refusal(path: &Path, file: &ManagedFile) -> Option<String> {
+    muster_os::managed_files::refusal(path, file.mode).filter(|_| is_muster_os())
 }
 
 /// Returns the file in which containerd looks up the mirrors of a registry, at each pull.
@@ -71,7 +78,14 @@ pub fn ineffective(
     });
     let reasons =
         paths.map(|path| (path, "has no effect: this node runs no Kubernetes".to_owned()));
-    reasons.chain(settings.telemetry.ineffective()).collect()
+    let files = settings.files.iter();
+    let files =
+        files.filter_map(|(path, file)| Some((path.display().to_string(), refusal(path, file)?)));
+    let of_host = settings.host.beyond_checks().into_iter().filter(|_| !is_muster_os());
+    let of_host = of_host.map(|path| {
+        (path, "has no effect: it is managed by the host, which is not Muster OS".to_owned())
+    });
+    reasons.chain(settings.telemetry.ineffective()).chain(files).chain(of_host).collect()
 }
 
 /// Returns the devices that this machine lacks, each with a message. May block.
@@ -85,7 +99,8 @@ pub fn missing_devices(devices: &RequiredDevices) -> BTreeMap<String, String> {
             "the machine has no such disk; see `musterctl disks`".to_owned(),
         );
     }
-    if devices.links.is_empty() {
+    // Muster OS creates links, and reports those that it cannot.
+    if devices.links.is_empty() || is_muster_os() {
         return missing;
     }
     let present = muster_machine::interfaces();

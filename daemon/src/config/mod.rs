@@ -2,6 +2,7 @@
 //! this machine's settings ([`settings`]), and ends trials while this node leads ([`trial`]).
 
 pub mod agreed;
+pub mod host;
 pub mod settings;
 pub mod source;
 pub mod trial;

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::config::agreed;
+use crate::config::host::HostSettings;
 use crate::health::status::{ConfigStatus, NodeStatus, StatusWriter};
 use crate::process::clock;
 
@@ -41,6 +42,8 @@ pub struct SettingsController {
     pub has_kubernetes: bool,
     pub current: watch::Receiver<Option<Arc<FetchConfigReply>>>,
     pub status: StatusWriter,
+    /// Only on Muster OS.
+    pub host: Option<HostSettings>,
 }
 
 impl SettingsController {
@@ -63,6 +66,8 @@ impl SettingsController {
                     Err(why) => unreadable = Some(why),
                 }
             }
+            let of_host = self.converge_host(last_read.as_deref(), &mut status);
+            let Some(host_problems) = stop.run_until_cancelled(of_host).await else { return };
             let now = clock::now_millis();
             // A trial whose time is over does not begin again while the leader has yet to end it.
             let is_connected =
@@ -93,6 +98,7 @@ impl SettingsController {
             let devices = status.devices.clone();
             let missing = tokio::task::spawn_blocking(move || agreed::missing_devices(&devices));
             let mut others = missing.await.unwrap_or_default();
+            others.extend(host_problems);
             others.extend(unreadable.clone().map(|why| (String::new(), why)));
             update(&mut status, found, others);
             self.status.set_config(status.clone());
@@ -103,6 +109,20 @@ impl SettingsController {
                 () = sleep(interval) => {}
             }
         }
+    }
+
+    /// Applies the settings that only Muster OS has, and returns their problems.
+    async fn converge_host(
+        &mut self,
+        current: Option<&FetchConfigReply>,
+        status: &mut ConfigStatus,
+    ) -> BTreeMap<String, String> {
+        let Some(host) = &mut self.host else { return BTreeMap::new() };
+        let config = current.and_then(|current| agreed::of_files(&current.files).ok());
+        let outcome =
+            host.converge(config.map(|config| config.settings(&self.name, self.role).host)).await;
+        status.needs_reboot = outcome.needs_reboot;
+        outcome.problems
     }
 
     /// Waits until the record can be read. Raft and etcd matter more than the settings, so the node runs meanwhile.
@@ -298,6 +318,7 @@ mod tests {
             has_kubernetes: false,
             current: watch::channel(Some(Arc::new(current))).1,
             status: StatusWriter::new(None, Vec::new()),
+            host: None,
         }
     }
 }

@@ -115,7 +115,11 @@ impl WorkerConfigSource {
         }
     }
 
-    async fn fetch(&self, next_peer: usize, is_over: bool) -> Result<FetchConfigReply, Status> {
+    pub(super) async fn fetch(
+        &self,
+        next_peer: usize,
+        is_over: bool,
+    ) -> Result<FetchConfigReply, Status> {
         let peers: Vec<_> = self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
         let asked = peers_to_ask(&peers, next_peer, is_over);
         if asked.is_empty() {

@@ -209,7 +209,7 @@ fn snapshots_message(status: SnapshotStatus) -> wire::SavedSnapshots {
 fn config_message(
     node: String,
     mut status: ConfigStatus,
-    outdated_units: Vec<String>,
+    mut outdated_units: Vec<String>,
 ) -> wire::NodeConfigStatus {
     status.problems.append(&mut status.ineffective);
     for unit in &outdated_units {
@@ -217,6 +217,11 @@ fn config_message(
             unit.clone(),
             "runs with earlier flags until `musterctl config rollout`".to_owned(),
         );
+    }
+    if status.needs_reboot {
+        let why = "runs with earlier settings until `musterctl config rollout` reboots it";
+        status.problems.insert(muster_config::MACHINE.to_owned(), why.to_owned());
+        outdated_units.push(muster_config::MACHINE.to_owned());
     }
     let problem = |(path, message)| wire::ConfigProblem { path, message };
     let drift =

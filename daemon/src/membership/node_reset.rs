@@ -10,6 +10,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, boot_id};
+use muster_os::paths::is_muster_os;
+use muster_os::stored;
 use muster_state::PowerAction;
 use muster_types::error::chain;
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs, unlinkat};
@@ -97,7 +99,8 @@ fn decode(text: &str) -> Option<(PowerAction, &str)> {
 
 /// Returns true if this node has had a cluster before its last reset.
 pub fn was_reset(state_dir: &Path) -> bool {
-    state_dir.join(JOIN_ONLY).exists()
+    // Muster OS erases the whole state.
+    state_dir.join(JOIN_ONLY).exists() || is_muster_os() && stored::path(stored::JOIN_ONLY).exists()
 }
 
 /// Continues the reset of a removed node that has stopped. Succeeds once it can start as a new node. Blocks.

@@ -5,6 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::{env, fmt, io};
 
+use muster_os::paths::{STATUS, is_muster_os};
+use muster_os::run::write_file;
 use muster_types::text::sanitize;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
@@ -22,14 +24,17 @@ pub(crate) enum ServiceStatus {
     Ready,
 }
 
-/// Returns true if systemd listens.
+/// Returns true if systemd listens, or the console of Muster OS.
 pub(crate) fn is_wanted() -> bool {
-    env::var_os(SOCKET).is_some()
+    env::var_os(SOCKET).is_some() || is_muster_os()
 }
 
 impl ServiceStatus {
     /// Returns true if systemd has got the status. Never blocks.
     pub(crate) fn publish(&self) -> bool {
+        if is_muster_os() {
+            return write_file(STATUS, self.to_string(), muster_files::PRIVATE_MODE).is_ok();
+        }
         let send = || {
             let name = env::var_os(SOCKET).ok_or(io::ErrorKind::NotFound)?;
             let address = match name.as_bytes().strip_prefix(b"@") {

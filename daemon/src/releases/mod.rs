@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use muster_config::ReleaseTrust;
 use muster_init::releases::{ReleaseError, ReleaseStore, StoredRelease};
+use muster_os::image::{DESCRIPTION, OsImage};
 use muster_release::{Digest, SignedManifest, TrustedKeys, TrustedKeysError};
 use muster_types::error::chain;
 use tokio::sync::watch;
@@ -101,6 +102,20 @@ impl NodeReleases {
         let name = name.to_owned();
         let verified = tokio::task::spawn_blocking(move || stored.program(&name, &trusted));
         Ok(verified.await.map_err(|_| ReleaseProgramError::Interrupted)??)
+    }
+
+    /// Returns whether a release is an image of Muster OS; `None` if this node does not have it.
+    pub fn has_image(&self, release: &Digest) -> Option<bool> {
+        Some(self.store.get(release)?.manifest().has_program(DESCRIPTION))
+    }
+
+    /// Returns the verified description of a release's image, if it has one.
+    pub async fn image(&self, release: &Digest) -> Result<Option<OsImage>, String> {
+        if self.has_image(release) == Some(false) {
+            return Ok(None);
+        }
+        let path = self.program(release, DESCRIPTION).await;
+        OsImage::read(&path.map_err(|error| chain(&error))?).map(Some)
     }
 
     /// Notes that this node gets a release from others, so it may send each chunk to several at once.

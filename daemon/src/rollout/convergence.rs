@@ -176,6 +176,9 @@ async fn needs_drain(
 ) -> Result<bool, String> {
     let target = release.kubernetes.as_ref().filter(|_| state.kubernetes().is_some());
     let Some((target, member)) = target.zip(state.member(&node)) else { return Ok(false) };
+    if observer.own().releases.has_image(&release.digest) == Some(true) {
+        return Ok(true);
+    }
     let unknown = |why: String| format!("the version of its kubelet is unknown: {why}");
     let specs = observer.own().status.status.get(|own| own.kubernetes.specs.clone());
     let specs = specs.ok_or_else(|| unknown("Kubernetes has not started".to_owned()))?;

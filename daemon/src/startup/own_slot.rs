@@ -4,6 +4,8 @@
 use std::path::Path;
 
 use muster_boot::{BootPhase, BootSlot, BootSlots, ReleaseProgram};
+use muster_os::entries::Esp;
+use muster_os::paths::{ESP, is_muster_os};
 use muster_release::{Digest, RUNTIME};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
@@ -24,6 +26,13 @@ pub(super) fn complete(state_dir: &Path, has_kubernetes: bool) -> Result<(), Fat
     let Ok(slots) = BootSlots::of_this_process(state_dir, VERSION, SUPPORTED) else {
         return Ok(());
     };
+    if is_muster_os() {
+        // Without it the node runs, and refuses upgrades.
+        if let Err(reason) = adopt_image(&slots) {
+            warn!(reason, "cannot record the running image");
+        }
+        return Ok(());
+    }
     let status = slots.status().ok().filter(|status| status.slot != BootSlot::Installed);
     let Some((release, phase)) = status.and_then(|status| Some((status.digest?, status.phase)))
     else {
@@ -37,6 +46,16 @@ pub(super) fn complete(state_dir: &Path, has_kubernetes: bool) -> Result<(), Fat
     }
     warn!(reason, "cannot unpack the running release");
     Ok(())
+}
+
+/// Enters an image that has come with a medium into the boot record.
+fn adopt_image(slots: &BootSlots) -> Result<(), String> {
+    let status = slots.status().map_err(|error| chain(&error))?;
+    if status.digest.is_some() && status.good != BootSlot::Installed {
+        return Ok(());
+    }
+    let image = Esp(ESP.as_ref()).image(status.slot)?;
+    slots.adopt(image.as_installed()).map_err(|error| chain(&error))
 }
 
 /// The signatures of the manifest were verified when the slot got its digest.

@@ -47,6 +47,9 @@ const IMAGE_ARCHIVES: FeatureLevel = FeatureLevel(3);
 /// The level of upgrades that drain nodes.
 pub const UPGRADE_DRAINS: FeatureLevel = FeatureLevel(4);
 
+/// The level of upgrades that reboot machines into another image.
+pub const IMAGE_UPGRADES: FeatureLevel = FeatureLevel(5);
+
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
@@ -67,6 +70,7 @@ impl Command {
             Self::Report(MemberReport { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
             Self::EnableKubernetes(enable) if enable.parameters.network.has_ipv6() => FeatureLevel(3),
+            Self::StartRollout(start) if start.options.reboots => IMAGE_UPGRADES,
             Self::StartRollout(start) if !start.drains.is_empty() => UPGRADE_DRAINS,
             Self::StartRollout(start) => rollout_level(start),
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,

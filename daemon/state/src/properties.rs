@@ -150,6 +150,7 @@ fn any_rollout() -> impl Strategy<Value = Command> {
                 windows: Vec::new(),
                 checks: Vec::new(),
                 drain_policy: DrainPolicy::Pause,
+                reboots: false,
             }
         });
     let nodes = proptest::collection::vec((1..9_u8).prop_map(id), 1..4);

@@ -14,7 +14,7 @@ use crate::run::{mount, read_text, run, settle, write_file};
 const PREFIX: &str = "muster-data-";
 
 /// Returns the disk, if it may be partitioned: it is empty, or all of it is Muster's. Changes nothing.
-pub fn check(wanted: &DataDisk) -> Result<Disk, String> {
+pub(crate) fn check(wanted: &DataDisk) -> Result<Disk, String> {
     let (device, shown) = (hardware::resolve(&wanted.device), wanted.device.display());
     let found = hardware::disks().into_iter().find(|disk| Path::new(&disk.path) == device);
     let disk = found.ok_or_else(|| format!("the machine has no disk {shown}"))?;

@@ -30,6 +30,14 @@ pub fn network_problem(config: &HostConfig) -> Option<String> {
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
+/// Returns the interfaces and disks that this machine cannot have. Changes nothing.
+pub fn foresee_problems(config: &HostConfig) -> HostProblems {
+    let disks = config.disks.iter().flatten().filter_map(|disk| {
+        Some((format!("machine.disks.{}", disk.device.display()), data_disks::check(disk).err()?))
+    });
+    disks.chain(network_problem(config).map(|why| ("machine.network".to_owned(), why))).collect()
+}
+
 /// Writes the files of the network, the resolver and the clock, before those services start. Returns the names of the
 /// network's files that have changed or gone.
 pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {

@@ -10,7 +10,7 @@ use muster_pki::token::Token;
 use muster_types::NodeName;
 
 use crate::hardware::machine_ids;
-use crate::paths::CONFIG;
+use crate::paths::{BUNDLED, CONFIG};
 use crate::run::{Attempted as _, read_text, write_file};
 
 pub const NODE_FILE: &str = "node.yaml";
@@ -128,6 +128,16 @@ pub fn check_for_os(config: &NodeConfig) -> Result<(), String> {
         }
         None => Ok(()),
     }
+}
+
+/// Refuses a configuration that needs more than the running image has.
+pub fn check_image(config: &NodeConfig) -> Result<(), String> {
+    if config.kubernetes.is_some() && !Path::new(BUNDLED).join("kubelet").exists() {
+        return Err(
+            "this image has no Kubernetes; use another, or remove machine.kubernetes".to_owned()
+        );
+    }
+    Ok(())
 }
 
 /// Returns a name that is the same at each boot. All ids count, because some boards share their UUID.

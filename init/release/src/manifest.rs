@@ -23,8 +23,9 @@ pub(crate) const MAX_MANIFEST: usize = 128 << 10;
 /// Bytes of all components. A release is some 100 MiB, and each node keeps several.
 pub const MAX_SIZE: u64 = 1 << 30;
 
-/// The component that every release has.
+/// Every release has one of these components: the program, or the description of an image of Muster OS that has it.
 const MUSTERD: &str = "musterd";
+const OS: &str = "os";
 
 /// The component that is no program: an archive of container images.
 pub const IMAGES: &str = "images";
@@ -239,7 +240,7 @@ impl ReleaseManifest {
         if let Some(problem) = self.packing_problem(names.clone()) {
             return Some(problem);
         }
-        if !names.contains(MUSTERD) && !self.is_of_images() {
+        if !names.contains(MUSTERD) && !names.contains(OS) && !self.is_of_images() {
             return Some(format!("it has no {MUSTERD}"));
         }
         let is_odd = |name: &&&str| names.contains(**name) != self.kubernetes.is_some();

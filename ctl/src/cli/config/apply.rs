@@ -52,7 +52,7 @@ pub(crate) struct ApplyOptions {
     pub(super) if_version: Option<u64>,
     /// Show what would change, and change nothing
     #[arg(long)]
-    pub(super) dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Return to the version before after this time, unless `config confirm` comes first
     #[arg(long = "try", value_name = "DURATION", value_parser = parse::duration, allow_hyphen_values = true)]
     pub(super) trial: Option<Duration>,
@@ -496,9 +496,12 @@ impl ChangeView {
     fn text(&self) -> String {
         let Self { path, before, after, restarts } = self;
         let effect = match restarts {
+            Some(unit) if unit == muster_config::MACHINE => {
+                "needs a reboot of Muster OS".to_owned()
+            }
             Some(unit) => format!("needs a restart of {unit}"),
             None if managed_elsewhere(path).is_some() => {
-                "managed by the host; only checked".to_owned()
+                "live on Muster OS, elsewhere managed by the host".to_owned()
             }
             None => "live".to_owned(),
         };

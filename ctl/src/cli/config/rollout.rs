@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use muster_config::MACHINE;
 use muster_messages::operator::NodeConfigStatus;
-use muster_messages::operator::disruption::{Kind, RestartNode, RestartUnit};
+use muster_messages::operator::disruption::{Kind, Reboot, RestartNode, RestartUnit};
 use muster_types::text::sanitize;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -19,7 +20,7 @@ use crate::output::{Printer, Render};
 /// Interval at which nodes are asked that do not have the current version yet.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Restart what the configuration has changed, one node after the other; the first node that fails stops it
+/// Restart or reboot what the configuration has changed, one node after the other; the first node that fails stops it
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl config rollout --dry-run   the nodes that need it\n  \
@@ -71,7 +72,13 @@ impl Rollout {
         let Some(unit) = units.pop_first() else {
             return Ok(out.show(&Unneeded { rollout: () })?);
         };
-        let kind = if units.is_empty() {
+        // Units of other nodes remain for the next run.
+        let needs_reboot =
+            |node: &NodeConfigStatus| node.outdated_units.iter().any(|unit| unit == MACHINE);
+        let kind = if nodes.iter().any(needs_reboot) {
+            nodes.retain(needs_reboot);
+            Kind::Reboot(Reboot::default())
+        } else if units.is_empty() {
             Kind::RestartUnit(RestartUnit { unit })
         } else {
             Kind::RestartNode(RestartNode {})

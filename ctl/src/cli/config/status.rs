@@ -17,6 +17,8 @@ use crate::output::{Printer, Render, or_dash, table};
 
 /// Remark on a unit that waits for its restart.
 const RESTART_PENDING: &str = "runs with earlier flags until `musterctl config rollout`";
+const REBOOT_PENDING: &str =
+    "runs with earlier settings until `musterctl config rollout` reboots it";
 
 /// Interval at which `--wait` asks.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -199,8 +201,12 @@ impl Render for StatusView {
     fn text(&self) -> String {
         let rows = self.nodes.iter().map(|node| {
             let restored = node.restored.iter().map(|one| format!("restored: {one}"));
-            let pending =
-                node.pending_restarts.iter().map(|unit| format!("{unit}: {RESTART_PENDING}"));
+            let pending = node.pending_restarts.iter().map(|unit| {
+                format!(
+                    "{unit}: {}",
+                    if unit == muster_config::MACHINE { REBOOT_PENDING } else { RESTART_PENDING }
+                )
+            });
             let remarks: Vec<_> =
                 node.problems.iter().cloned().chain(pending).chain(restored).collect();
             let remarks = if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") };

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
+use muster_os::image::{FILES as OS_FILES, OsImage};
 use muster_release::{
     Architecture, CHUNK, ChunkHasher, IMAGES, RUNTIME, ReleaseComponent, ReleaseManifest,
     SignedManifest, Version, write_archive,
@@ -67,17 +68,23 @@ impl Build {
         let Self { directory, file, upgrade_from, block, .. } = &self;
         let paths = PROGRAMS.iter().chain(&kubernetes::PROGRAMS).map(|name| directory.join(name));
         let paths: Vec<_> = paths.collect();
-        if !paths[0].is_file() {
+        let os = OS_FILES.map(|name| directory.join(name));
+        let image = os.iter().all(|path| path.is_file()).then(|| OsImage::read(&os[0])).transpose();
+        let image =
+            image.map_err(|why| ReleaseError::UnknownVersion { path: os[0].clone(), why })?;
+        if !paths[0].is_file() && image.is_none() {
             return Err(ReleaseError::NoMusterd(directory.clone()).into());
         }
         let pending = PendingUserFile::create(file)?;
         let images = directory.join(IMAGES).with_extension("tar");
-        let present: Vec<_> = paths.iter().chain([&images]).filter(|path| path.is_file()).collect();
+        let mut present: Vec<_> =
+            paths.iter().chain([&images]).filter(|path| path.is_file()).collect();
         let to_pack = runtime::find(directory)?;
         let architecture = architecture(&[present.clone(), to_pack.iter().collect()].concat())?;
-        let (mut version, feature_level) = self.version(&paths[0]).await?;
+        present.extend(os.iter().filter(|_| image.is_some()));
+        let (mut version, feature_level) = self.version(&paths[0], image.as_ref()).await?;
         let kubernetes = self.kubernetes(&paths[PROGRAMS.len()..]).await?;
-        if let (Some(kubernetes), None) = (&kubernetes, &self.release_version) {
+        if let (Some(kubernetes), None, None) = (&kubernetes, &self.release_version, &image) {
             // One musterd may be released with several versions of Kubernetes.
             version.build = format!("k8s.{kubernetes}").parse().unwrap_or(version.build);
         }
@@ -118,13 +125,22 @@ impl Build {
         Ok(out.show(&ReleaseView::new(file, &signed))?)
     }
 
-    /// Returns the version and the feature level: those given, or those that `musterd` states.
-    async fn version(&self, musterd: &Path) -> Result<(Version, FeatureLevel), ReleaseError> {
+    /// Returns the version and the feature level: those given, or those that the image or `musterd` states.
+    async fn version(
+        &self,
+        musterd: &Path,
+        image: Option<&OsImage>,
+    ) -> Result<(Version, FeatureLevel), ReleaseError> {
         if let (Some(version), Some(level)) = (&self.release_version, self.feature_level) {
             return Ok((version.clone(), level));
         }
         let unknown = |why: String| ReleaseError::UnknownVersion { path: musterd.to_owned(), why };
-        let text = printed_version(musterd).await.map_err(unknown)?;
+        let text = match image {
+            Some(image) => {
+                format!("musterd {}\nfeature level {}", image.version, image.feature_level)
+            }
+            None => printed_version(musterd).await.map_err(unknown)?,
+        };
         let (version, level) = parse_version(&text)
             .ok_or_else(|| unknown("`--version` does not print it as Muster does".to_owned()))?;
         let version = self.release_version.clone().unwrap_or(version);

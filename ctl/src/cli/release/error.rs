@@ -18,6 +18,8 @@ pub(super) enum ReleaseError {
     Keys(#[from] TrustedKeysError),
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
+    #[error("{} is no image of Muster OS for {expected}\ntry: a release of deploy/os/build.sh", path.display())]
+    NoImage { path: PathBuf, expected: String },
     #[error("{} has no musterd\ntry: the directory of the built programs, such as target/release", .0.display())]
     NoMusterd(PathBuf),
     #[error(

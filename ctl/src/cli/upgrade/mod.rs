@@ -75,6 +75,7 @@ pub(crate) struct UpgradeKubernetes {
 
 /// Options of every upgrade.
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of the command line")]
 struct UpgradeOptions {
     /// Architecture of the release and of the selected nodes [default: that of the control plane]
     #[arg(long, value_name = "NAME", value_parser = ["x86_64", "aarch64"])]
@@ -85,7 +86,10 @@ struct UpgradeOptions {
     /// Accept a release that is older than the version of a node
     #[arg(long)]
     allow_downgrade: bool,
-    /// Keep the pods on a node whose kubelet gets another minor version; it may restart their containers
+    /// Accept an image of Muster OS with a newer minor version of etcd; afterwards no node can go back
+    #[arg(long)]
+    upgrade_etcd: bool,
+    /// Keep the pods on a node whose kubelet gets another minor version, or that reboots into an image
     #[arg(long, conflicts_with = "drain_policy")]
     no_drain: bool,
     /// Treatment of a node that is not drained after half of the deadline
@@ -104,6 +108,7 @@ impl UpgradeOptions {
             retries_failed: self.retry_failed,
             allows_downgrade: self.allow_downgrade,
             skips_drain: self.no_drain,
+            upgrades_etcd: self.upgrade_etcd,
             ..ToRelease::default()
         };
         (upgrade, self.start)

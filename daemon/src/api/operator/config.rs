@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use muster_config::{ClusterConfig, KubernetesSettings, NodeSettings, redact};
+use muster_config::{ClusterConfig, HostConfig, KubernetesSettings, MACHINE, NodeSettings, redact};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{
@@ -378,12 +378,15 @@ fn changes(
                     path: path.clone(),
                     before: shown_before.get(path).cloned(),
                     after: shown_after.get(path).cloned(),
-                    restarts: KubernetesSettings::unit_of(path).unwrap_or_default().to_owned(),
+                    restarts: KubernetesSettings::unit_of(path)
+                        .or_else(|| HostConfig::needs_reboot(path).then_some(MACHINE))
+                        .unwrap_or_default()
+                        .to_owned(),
                 }
             });
         let applies = |change: &wire::ConfigChange| {
             *role == Role::ControlPlane
-                || change.restarts.is_empty()
+                || ["", MACHINE].contains(&change.restarts.as_str())
                 || is_worker_unit(&change.restarts)
         };
         let changes: Vec<_> = changes.filter(applies).collect();

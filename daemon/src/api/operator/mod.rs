@@ -28,6 +28,7 @@ mod measured;
 mod members;
 mod nodes;
 mod operators;
+mod os;
 mod recovery;
 mod releases;
 mod removal;
@@ -85,6 +86,7 @@ fn caller<T: prost::Message>(
     let deadline = timeout.and_then(|timeout| tokio::time::Instant::now().checked_add(timeout));
     let encoded = || request.get_ref().encode_to_vec();
     let request = retries::request_id(&peer.key, method, request.metadata(), &encoded)?;
+    crate::config::host::count_operator_call();
     Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, deadline, request })
 }
 

@@ -161,6 +161,7 @@ fn parse_options(options: wire::RolloutOptions) -> Result<RolloutOptions, Comman
         allow_outage: options.allow_outage,
         windows: options.windows,
         checks: options.checks,
+        reboots: false,
     })
 }
 

@@ -77,6 +77,7 @@ impl OperatorContext {
         }
         warnings
             .extend(self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?);
+        Box::pin(self.check_image_upgrade((&state, &mut start), &upgrade)).await?;
         let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
         warnings.extend(
             drain_preview::warnings(&self.node_calls.status.status, &state, &planned).await,

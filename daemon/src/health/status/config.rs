@@ -16,6 +16,8 @@ pub struct ConfigStatus {
     pub digest: String,
     /// The flags that it has for each unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
+    /// Muster OS has other settings than those that it has booted with.
+    pub needs_reboot: bool,
     /// The devices that it requires.
     pub devices: RequiredDevices,
     /// Its schedule of etcd's snapshots.

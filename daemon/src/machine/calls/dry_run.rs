@@ -64,6 +64,10 @@ impl NodeCalls {
             let manifests = config.manifests();
             problems.extend(blocking(move || manifest_files::load(&manifests)).await?.problems);
         }
+        if muster_os::paths::is_muster_os() {
+            let host = settings.host.clone();
+            problems.extend(blocking(move || muster_os::host::foresee_problems(&host)).await?);
+        }
         let devices = settings.devices.clone();
         problems.extend(blocking(move || agreed::missing_devices(&devices)).await?);
         let resources = agreed::resources(settings, paths.kubernetes.is_some());

@@ -2,14 +2,16 @@
 
 use std::io;
 
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt as _, stream};
 use muster_init::logs::{LogFileReader, LogFilter, LogPiece, ProcessLog};
 use muster_messages::operator as wire;
+use muster_os::paths::is_muster_os;
 use muster_types::UnixMillis;
 use muster_types::text::sanitize;
 use tonic::Status;
 
 use super::NodeCalls;
+use super::journal::{self, JOURNAL};
 use super::reply::blocking;
 use crate::process::clock;
 
@@ -19,7 +21,15 @@ impl NodeCalls {
         &self,
         request: wire::LogsRequest,
     ) -> Result<impl Stream<Item = Result<wire::LogsReply, Status>> + use<>, Status> {
+        if request.unit == JOURNAL && is_muster_os() {
+            return Ok(journal::read(request, self.stream_permit()?).await?.left_stream());
+        }
         let log = self.log(&request.unit)?;
+        if request.previous_boot {
+            return Err(Status::invalid_argument(
+                "only the log `journal` of Muster OS is kept by boots",
+            ));
+        }
         let permit = self.stream_permit()?;
         let (selection, follow) = (selection(&request, clock::now_millis()), request.follow);
         let reader =
@@ -28,14 +38,16 @@ impl NodeCalls {
         Ok(stream::try_unfold(start, async |(reader, follow, permit)| {
             let next = next(reader, follow).await?;
             Ok(next.map(|(piece, reader)| (reply(piece), (reader, follow, permit))))
-        }))
+        })
+        .right_stream())
     }
 
     /// Finds the log of a unit.
     fn log(&self, unit: &str) -> Result<ProcessLog, Status> {
         let logs = self.lock_logs();
         logs.get(unit).cloned().ok_or_else(|| {
-            let known: Vec<_> = logs.keys().copied().collect();
+            let known: Vec<_> =
+                logs.keys().copied().chain(is_muster_os().then_some(JOURNAL)).collect();
             let (unit, known) = (sanitize(unit), known.join(", "));
             Status::not_found(format!("there is no log of {unit:?} here; logs: {known}"))
         })

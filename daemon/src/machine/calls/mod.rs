@@ -9,9 +9,11 @@ mod files;
 #[cfg(test)]
 mod fuzz;
 mod images;
+mod journal;
 mod kernel_log;
 mod kubernetes;
 mod logs;
+mod node_file;
 mod probe;
 mod recovery;
 mod reply;

@@ -25,8 +25,9 @@ use tracing::{debug, error, info};
 
 use crate::api::hello::HelloService;
 use crate::audit::events;
+use crate::config::host::HostSettings;
 use crate::config::settings::SettingsController;
-use crate::config::source::CurrentConfig;
+use crate::config::source::{CurrentConfig, WorkerConfigSource};
 use crate::health::status::{
     BuiltinKubernetesService, NodeLifecycleStage, StatusReader, StatusWriter,
 };
@@ -303,6 +304,12 @@ impl MemberRuntime {
             has_kubernetes: self.prepared.config.kubernetes.is_some(),
             current: member_tasks.config.subscribe(),
             status: self.status.clone(),
+            host: HostSettings::new(WorkerConfigSource {
+                endpoint: self.endpoint.clone(),
+                trust: self.trust_store.trust(),
+                status: self.status.reader(),
+                current: member_tasks.config.clone(),
+            }),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
     }

@@ -206,7 +206,10 @@ impl DisruptionExecutor {
                         let (attempt, node) = flag_check(order, &release, status);
                         self.preparation.poll(attempt, async move {
                             let node = node.as_ref().map(|(role, spec)| (*role, Arc::as_ref(spec)));
-                            upgrades.check_upgrade(release, node).await.into()
+                            match upgrades.check_upgrade(release, node).await {
+                                Ok(()) if is_started => upgrades.stage_image(release).await.into(),
+                                checked => checked.into(),
+                            }
                         })
                     }
                     Ok(_) if staged.is_disk_full => DisruptionProgress::Failed(staged.problem),

@@ -1,6 +1,7 @@
 //! Upgrade of this node to a release that the cluster keeps. The release is copied into the idle slot, and
 //! `muster-init` starts it after a restart. `next` decides; `muster_boot` has the slots.
 
+mod image;
 mod rollback;
 
 use std::env::consts::ARCH;
@@ -15,6 +16,7 @@ use muster_boot::{
     TrialLimits,
 };
 use muster_init::releases::ReleaseError;
+use muster_init::units::ProgramVersion;
 use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::{self, EtcdProgram};
 use muster_kubernetes::spec::NodeSpec;
@@ -334,6 +336,7 @@ impl NodeUpgrader {
                 manifest.architecture
             ));
         }
+        let image = self.check_image(&release, manifest).await?;
         // The release adds these to its slot itself.
         let unpacked =
             ["etcdutl"].into_iter().chain(self.paths.kubernetes.as_ref().map(|_| RUNTIME));
@@ -350,6 +353,10 @@ impl NodeUpgrader {
         }
         if let Some(node) = kubernetes {
             super::kubernetes::check_upgrade((&self.paths, &self.releases), &release, node).await?;
+        }
+        if let Some(image) = image {
+            let version = image.etcd.parse().map_err(|_| "the image names no version of etcd")?;
+            return self.check_etcd_version(version);
         }
         if manifest.component(ETCD).is_none() {
             return self.check_etcd(None).await;
@@ -369,24 +376,30 @@ impl NodeUpgrader {
     /// Returns the programs of a release that this node installs.
     fn programs(&self) -> impl Iterator<Item = &'static str> + use<> {
         let kubernetes = self.paths.kubernetes.as_ref().map(|_| PROGRAMS);
-        [MUSTERD, ETCD].into_iter().chain(kubernetes.into_iter().flatten())
+        // Muster OS has them in its image.
+        let own = [MUSTERD, ETCD].into_iter().filter(|_| !muster_os::paths::is_muster_os());
+        own.chain(kubernetes.into_iter().flatten())
     }
 
     /// Applies etcd's rules for versions to a program; `None` for the installed one.
     async fn check_etcd(&self, program: Option<&Path>) -> Result<(), String> {
         let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
-        let Ok(Some(last)) = data.newest_record() else { return Ok(()) };
+        if !matches!(data.newest_record(), Ok(Some(_))) {
+            return Ok(());
+        }
         let locate = || etcd::locate(EtcdProgram::Etcd, program.or(self.paths.etcd.as_deref()));
         let found = match locate().await {
             Err(error) if error.is_transient() => locate().await,
             found => found,
         };
-        etcd::check_version(
-            found.map_err(|error| chain(&error))?.version,
-            last.version,
-            last.agreed_version,
-        )
-        .map_err(|error| error.to_string())
+        self.check_etcd_version(found.map_err(|error| chain(&error))?.version)
+    }
+
+    fn check_etcd_version(&self, found: ProgramVersion) -> Result<(), String> {
+        let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
+        let Ok(Some(last)) = data.newest_record() else { return Ok(()) };
+        etcd::check_version(found, last.version, last.agreed_version)
+            .map_err(|error| error.to_string())
     }
 
     /// Asks `muster-init` to start the release, or the one before it. Returns its version.
@@ -429,6 +442,7 @@ impl NodeUpgrader {
             let path = self.releases.program(&digest, name).await.map_err(|error| chain(&error))?;
             programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
         }
+        let image = self.staged_image(&digest, stored.manifest()).await?;
         let this = self.clone();
         let copied = spawn_blocking(move || {
             let manifest = stored.manifest();
@@ -438,15 +452,24 @@ impl NodeUpgrader {
                 feature_level: manifest.feature_level,
             };
             let slots = this.slots()?;
+            if image.as_ref().is_some_and(image::StagedImage::is_running) {
+                return slots.adopt(release).map_err(|error| chain(&error));
+            }
             let mut in_use = None;
             if this.paths.kubernetes.is_some() {
+                if image.is_some() {
+                    image::keep_kubernetes(&slots)?;
+                }
                 if let Some(stage) = stage {
                     super::kubernetes::hold_back(&this.paths, stage)?;
                 }
                 in_use = super::kubernetes::slot_in_use(&slots, &this.paths.state_dir)?;
             }
             info!(version = %release.version, "copying the release into its slot");
-            slots.install(&release, &programs, in_use).map_err(|error| chain(&error))
+            match image {
+                Some(image) => image.install(&slots, &release, &programs),
+                None => slots.install(&release, &programs, in_use).map_err(|error| chain(&error)),
+            }
         });
         copied.await.map_err(|error| error.to_string())?
     }

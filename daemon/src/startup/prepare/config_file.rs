@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_config::{ConfigDocument, ConfigError, MAX_BYTES, NodeConfig};
+use muster_os::hardware::machine_ids;
 use muster_pki::token::{Token, TokenError};
 use muster_types::NodeName;
 use ring::digest;
@@ -66,7 +67,7 @@ impl ConfigFile {
     pub(super) fn hostname(&self) -> Result<Option<NodeName>, FatalError> {
         // Parsed as strictly as it must be for every node.
         match ConfigDocument::parse_without_token(&self.text) {
-            Ok(document) => Ok(document.hostname()),
+            Ok(document) => Ok(document.on_machine(&machine_ids()).hostname()),
             Err(error) => Err(self.invalid(self.strict().err().unwrap_or(error))),
         }
     }
@@ -97,6 +98,7 @@ impl ConfigFile {
             Err(problems) => problems,
         };
         let without = ConfigDocument::parse_without_token(&self.text)
+            .map(|document| document.on_machine(&machine_ids()))
             .and_then(|document| Ok((document.effective(name)?, document.role_origin(name))))
             .ok()
             .filter(|_| problems.concerns_only_tokens());
@@ -127,6 +129,7 @@ impl ConfigFile {
         ConfigDocument::parse(&self.text, &|token| {
             parse_token(token).map(drop).map_err(|error| error.to_string())
         })
+        .map(|document| document.on_machine(&machine_ids()))
     }
 }
 

@@ -294,6 +294,11 @@ impl CheckedStartup {
             warn!(path = %self.state_dir.display(), "the state directory is in memory; after a reboot this machine is a new node");
         }
         self.log_swap();
+        if !muster_os::paths::is_muster_os() {
+            for field in self.config.host.values().keys() {
+                warn!(field, "this field is managed by the host; only Muster OS applies it");
+            }
+        }
         if self.ignores_restore {
             restore::warn_unused();
         }

@@ -157,6 +157,9 @@ pub struct RolloutOptions {
     pub checks: Vec<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain_policy: DrainPolicy,
+    /// The release is an image, so a node that switches to it or leaves it reboots.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reboots: bool,
 }
 
 impl RolloutOptions {
@@ -171,6 +174,7 @@ impl RolloutOptions {
             windows: Vec::new(),
             checks: Vec::new(),
             drain_policy: DrainPolicy::Pause,
+            reboots: false,
         }
     }
 }
@@ -289,7 +293,10 @@ impl Rollout {
 
     /// The nodes that hold the slot and must have no pods.
     pub fn draining(&self) -> impl Iterator<Item = &RolloutNode> {
-        let changes_kubelets = self.stage.is_none_or(|stage| stage == UpgradeStage::Kubelets);
+        // A control-plane node changes its release in the stage of the API servers.
+        let reboots = self.options.reboots && self.stage == Some(UpgradeStage::ApiServers);
+        let changes_kubelets =
+            reboots || self.stage.is_none_or(|stage| stage == UpgradeStage::Kubelets);
         self.disrupted()
             .filter(move |node| self.disruption.ends_pods() || node.needs_drain && changes_kubelets)
     }

@@ -28,6 +28,7 @@ fn start() -> StartRollout {
             windows: Vec::new(),
             checks: Vec::new(),
             drain_policy: DrainPolicy::Pause,
+            reboots: false,
         },
         nodes: vec![id(1)],
         by: fixtures::by(ADMIN),

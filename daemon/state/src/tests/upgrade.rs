@@ -210,6 +210,8 @@ fn a_marked_node_is_drained_only_in_the_stage_of_its_kubelet() {
     };
     assert_eq!([drained_in(Some(ApiServers)), drained_in(Some(Controllers))], [[]; 2]);
     assert_eq!([drained_in(Some(Kubelets)), drained_in(None)], [[id(3), id(4)]; 2]);
+    (rollout.options.reboots, rollout.stage) = (true, Some(ApiServers));
+    assert_eq!(rollout.draining().count(), 2, "an image reboots the node in the first stage");
 }
 
 #[test]

@@ -6,6 +6,8 @@ use std::io;
 use muster_boot::{BootPhase, EarlierRelease};
 use muster_init::units::ProgramVersion;
 use muster_kubernetes::spec::NodeSpec;
+use muster_os::entries::Esp;
+use muster_os::paths::{ESP, is_muster_os};
 use muster_release::Digest;
 use muster_types::{FeatureLevel, Role};
 use tokio::task::spawn_blocking;
@@ -46,6 +48,10 @@ impl NodeUpgrader {
             None => Ok(()),
             Some(EarlierRelease::InSlot(slot, before)) => {
                 check_level(before.version.to_string(), before.feature_level)?;
+                if is_muster_os() {
+                    let etcd = Esp(ESP.as_ref()).image(slot)?.etcd.parse();
+                    return etcd.map_or(Ok(()), |etcd| self.check_etcd_version(etcd));
+                }
                 self.check_etcd(self.slots()?.program(slot, ETCD).as_deref()).await
             }
             Some(EarlierRelease::Evicted(release)) => {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_config::NodeConfig;
 use muster_files::PRIVATE_MODE;
-use muster_os::paths::{BUNDLED, STATUS};
+use muster_os::paths::STATUS;
 use muster_os::run::{
     Attempted as _, names_in, read_text, remove_file, run as run_program, write_file,
 };
@@ -173,18 +173,8 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
 
 /// Refuses a configuration that this machine cannot become. A member starts anyway, and reports it.
 pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
-    if config.kubernetes.is_some() && !Path::new(BUNDLED).join("kubelet").exists() {
-        return Err(
-            "this image has no Kubernetes; use another, or remove machine.kubernetes".to_owned()
-        );
-    }
-    host::network_problem(&config.host).map_or(Ok(()), Err)?;
-    config
-        .host
-        .disks
-        .iter()
-        .flatten()
-        .try_for_each(|disk| muster_os::data_disks::check(disk).map(drop))
+    stored::check_image(config)?;
+    host::foresee_problems(&config.host).into_values().next().map_or(Ok(()), Err)
 }
 
 /// Returns the name in a DHCP lease, or else that of the hardware.

@@ -1,0 +1,81 @@
+//! `os adopt`, and `apply-config` for a machine in maintenance mode.
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_os::maintenance::messages::MaintenanceAction;
+use muster_os::maintenance::proof::image_key;
+use muster_os::stored::hardware_name;
+
+use super::discover::allow_search;
+use super::error::OsError;
+use super::image::read_node_file;
+use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
+use crate::cli::failure::CommandFailure;
+use crate::cli::parse;
+use crate::cli::release::OsRelease;
+use crate::context::ClusterContext;
+use crate::output::Printer;
+
+/// Give machines in maintenance mode their node.yaml; `apply-config --nodes ADDRESS --file FILE` does the same
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl os adopt 10.0.0.11 10.0.0.12 --file prod/node.yaml\n  \
+    musterctl os adopt fe80::1%eth0 --file prod/node.yaml --code    a machine with somebody else's image")]
+pub(crate) struct Adopt {
+    /// Addresses, as `musterctl discover` shows them
+    #[arg(value_name = "ADDRESS", required = true, value_parser = parse_address)]
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// The cluster's node.yaml
+    #[arg(long, short, value_name = "FILE", value_parser = parse::path)]
+    pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) access: MachineAccessOptions,
+}
+
+impl Adopt {
+    pub(crate) async fn run(
+        self,
+        context: &ClusterContext,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let (text, document) = read_node_file(&self.file)?;
+        for address in self.addresses {
+            let machine = MaintainedMachine::new(address, self.access, context)?;
+            let described = machine.open()?.machine().clone();
+            let ids: Vec<_> = described
+                .uuid
+                .into_iter()
+                .chain(described.interfaces.into_iter().map(|one| one.mac))
+                .collect();
+            let document = document.clone().on_machine(&ids);
+            let name = document.hostname().unwrap_or_else(|| hardware_name(&ids));
+            let config =
+                document.effective(&name).map_err(|error| OsError::Config(error.to_string()))?;
+            let mut release = None;
+            if let Some(location) = config
+                .install
+                .image
+                .filter(|image| described.is_live && *image != described.version)
+            {
+                release = Some(
+                    OsRelease::fetch(Path::new(&location), &described.architecture, context)
+                        .await?,
+                );
+            }
+            let action = MaintenanceAction::Apply {
+                node_file: text.to_string(),
+                image_key: image_key(&machine.operator),
+                image: release.iter().flat_map(OsRelease::files).collect(),
+            };
+            let upload =
+                |to: &mut dyn Write| release.iter().try_for_each(|release| release.send(to));
+            let outcome = machine.request(action, upload)?;
+            allow_search(context)?;
+            out.item(&MachineOutcome { address: address.ip(), outcome })?;
+        }
+        Ok(())
+    }
+}

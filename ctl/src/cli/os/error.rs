@@ -1,0 +1,59 @@
+//! Errors of the commands for Muster OS.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::cli::failure::{CommandError, ExitCode};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OsError {
+    #[error(
+        "there is no {0} in this directory, in dist or in /usr/share/muster\n\
+         try: --from FILE; deploy/os/build.sh builds the images"
+    )]
+    NoImage(String),
+    #[error("cannot use {}: {why}", path.display())]
+    Image { path: PathBuf, why: String },
+    #[error("invalid configuration:\n{0}")]
+    Config(String),
+    #[error("cannot search the network")]
+    Search(#[source] io::Error),
+    #[error(
+        "{address} does not answer in maintenance mode: {why}\n\
+         try: musterctl discover; a machine whose musterd serves is operated through its cluster"
+    )]
+    Unreachable { address: SocketAddr, why: String },
+    #[error(
+        "{0} cannot prove that it has an image of yours, so nothing was sent\n\
+         try: --code, with the code on its console"
+    )]
+    Unproven(SocketAddr),
+    #[error(
+        "{0} does not have this code, so nothing was sent\ntry: the code that its console shows now"
+    )]
+    WrongCode(SocketAddr),
+    #[error("{address} refuses: {why}\ntry: --code, with the code on its console")]
+    Refused { address: SocketAddr, why: String },
+    #[error("{address}: {why}")]
+    Failed { address: SocketAddr, why: String },
+    #[error(
+        "{0} keeps its file: the new one has cut it off, or was not applied in time\ntry: musterctl config status"
+    )]
+    NotStored(String),
+}
+
+impl CommandError for OsError {
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Config(_) => ExitCode::Config,
+            Self::Unreachable { .. } => ExitCode::Unreachable,
+            Self::Unproven(_) | Self::WrongCode(_) | Self::Refused { .. } => ExitCode::Refused,
+            Self::NoImage(_)
+            | Self::Image { .. }
+            | Self::Search(_)
+            | Self::Failed { .. }
+            | Self::NotStored(_) => ExitCode::Failed,
+        }
+    }
+}

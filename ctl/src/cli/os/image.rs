@@ -1,0 +1,166 @@
+//! `os image`: a copy of a built image, with a cluster's configuration or with the operator's key.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
+use muster_os::maintenance::proof::image_key;
+use muster_os::seed::Seed;
+use muster_os::stored::{check_for_os, hardware_name};
+use muster_pki::token::Token;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::discover::allow_search;
+use super::error::OsError;
+use crate::cli::failure::CommandFailure;
+use crate::cli::{parse, token};
+use crate::client::ApiClient;
+use crate::context::{ClusterContext, ContextError};
+use crate::files::{self, PendingUserFile};
+use crate::output::{Printer, Render};
+
+/// Directories with built images.
+const PLACES: [&str; 3] = [".", "dist", "/usr/share/muster"];
+
+/// Write a disk image, an ISO or a PXE file that boots into your cluster; without --config, into maintenance mode
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl os image --config prod/node.yaml -o prod.iso      installs itself, then founds or joins\n  \
+    musterctl os image --config prod/node.yaml --worker -o worker.raw\n  \
+    musterctl os image -o adopt.iso                             no token; then: musterctl discover")]
+pub(crate) struct Image {
+    /// Path of the new medium; also as -o FILE. Its ending is its format: .iso, .efi for PXE, otherwise a raw disk
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+    /// The cluster's node.yaml
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    config: Option<PathBuf>,
+    /// The built image [default: muster-os-amd64 with that ending, here, in dist or in /usr/share/muster]
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    from: Option<PathBuf>,
+    /// For workers of the running cluster: its only secret is a new token that admits workers
+    #[arg(long, requires = "config")]
+    worker: bool,
+    /// Lifetime of that token
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "24h", requires = "worker")]
+    ttl: Duration,
+}
+
+/// Returns the built image with this ending.
+pub(crate) fn find_image(ending: &str) -> Result<PathBuf, CommandFailure> {
+    let name = format!("muster-os-amd64.{ending}");
+    let found = PLACES.iter().map(|place| Path::new(place).join(&name)).find(|path| path.is_file());
+    Ok(found.ok_or(OsError::NoImage(name))?)
+}
+
+/// Writes a copy of a raw image with this `node.yaml`.
+pub(crate) fn write_disk(image: &Path, disk: &Path, node_file: &str) -> Result<(), CommandFailure> {
+    let seed = Seed { node_file: Some(node_file.to_owned()), ..Seed::default() };
+    Ok(fill(image, disk, &seed)?.commit()?)
+}
+
+fn fill(image: &Path, file: &Path, seed: &Seed) -> Result<PendingUserFile, CommandFailure> {
+    let failed = |why| OsError::Image { path: image.to_owned(), why };
+    let from = File::open(image).map_err(|error| failed(error.to_string()))?;
+    let pending = PendingUserFile::create(file)?;
+    seed.copy_into_image(&from, pending.as_file()).map_err(failed)?;
+    Ok(pending)
+}
+
+/// Reads a `node.yaml`, and checks it as far as no machine is needed.
+pub(super) fn read_node_file(
+    path: &Path,
+) -> Result<(Zeroizing<String>, ConfigDocument), CommandFailure> {
+    let text = files::read(path, MAX_BYTES)?;
+    let invalid = |error: muster_config::ConfigError| {
+        OsError::Config(error.in_file(&path.display().to_string()))
+    };
+    let check = |text: &str| text.trim().parse::<Token>().map(drop).map_err(|e| e.to_string());
+    let document = ConfigDocument::parse(&text, &check).map_err(invalid)?;
+    let name = document.hostname().unwrap_or_else(|| hardware_name(&[]));
+    check_for_os(&document.effective(&name).map_err(invalid)?).map_err(OsError::Config)?;
+    Ok((text, document))
+}
+
+impl Image {
+    /// With a configuration it needs no context.
+    pub(super) async fn run(
+        self,
+        context: Result<ClusterContext, ContextError>,
+        api: impl FnOnce() -> Result<ApiClient, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let ending = self.file.extension().and_then(|ending| ending.to_str());
+        let ending = ending.filter(|ending| ["iso", "efi"].contains(ending)).unwrap_or("raw");
+        let from = self.from.map_or_else(|| find_image(ending), Ok)?;
+        let config = self.config.as_deref().map(read_node_file).transpose()?;
+        let context = if config.is_some() && !self.worker { context.ok() } else { Some(context?) };
+        let operator = context.as_ref().map(ClusterContext::identity).transpose()?;
+        let token = self.worker.then(Token::generate_join_only);
+        let node_file = config.as_ref().map(|(text, _)| match &token {
+            Some(token) => for_workers(text, &token.expose()).to_string(),
+            None => text.to_string(),
+        });
+        let seed = Seed {
+            node_file,
+            // A configuration names its admins itself.
+            operators: operator
+                .iter()
+                .filter(|_| config.is_none())
+                .map(|own| own.public_key())
+                .collect(),
+            image_key: operator.as_ref().filter(|_| !self.worker).map(image_key),
+            ..Seed::default()
+        };
+        let pending = fill(&from, &self.file, &seed)?;
+        if let Some(token) = &token {
+            token::admit_workers(token, self.ttl, &mut api()?).await?;
+        }
+        pending.commit()?;
+        context.iter().try_for_each(allow_search)?;
+        let secrets = match (&config, self.worker) {
+            (None, _) => Secrets::None,
+            (Some(_), true) => Secrets::WorkerToken,
+            (Some(_), false) => Secrets::All,
+        };
+        Ok(out.show(&Written { file: self.file, from, secrets })?)
+    }
+}
+
+/// What a medium gives to whoever has it.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Secrets {
+    None,
+    WorkerToken,
+    All,
+}
+
+#[derive(Debug, Serialize)]
+struct Written {
+    file: PathBuf,
+    from: PathBuf,
+    secrets: Secrets,
+}
+
+impl Render for Written {
+    fn prose(&self) -> String {
+        let rest = match self.secrets {
+            Secrets::None => {
+                "It has no token, and its machines obey your key.\n\nNext: boot them, then musterctl discover"
+            }
+            Secrets::WorkerToken => {
+                "Warning: it holds a token. Whoever has it can join as a worker, until that expires.\n\n\
+                 Next: boot the machines, then musterctl members"
+            }
+            Secrets::All => {
+                "Warning: it holds the token and every other secret of node.yaml. Whoever has it can join the control \
+                 plane.\n\nNext: boot the machines, then musterctl kubeconfig"
+            }
+        };
+        format!("Wrote {}. {rest}", self.file.display())
+    }
+}

@@ -1,0 +1,50 @@
+//! `os` and `discover`: media of Muster OS, machines in maintenance mode, and the `node.yaml` of members.
+
+mod adopt;
+mod discover;
+mod error;
+mod image;
+mod machine;
+mod node_file;
+mod repair;
+
+use clap::Subcommand;
+
+pub(crate) use self::adopt::Adopt;
+pub(crate) use self::discover::{Discover, find_endpoints};
+pub(crate) use self::image::{find_image, write_disk};
+pub(crate) use self::machine::{MachineAccessOptions, is_in_maintenance};
+use super::failure::CommandFailure;
+use crate::client::ApiClient;
+use crate::context::ContextError;
+use crate::output::Printer;
+
+/// Make media of Muster OS, and adopt or repair its machines
+#[derive(Debug, Subcommand)]
+pub(crate) enum OsCommand {
+    Image(image::Image),
+    Adopt(Adopt),
+    Config(node_file::ReplaceNodeFile),
+    #[command(flatten)]
+    Repair(repair::RepairCommand),
+}
+
+impl OsCommand {
+    pub(crate) const fn takes_node(&self) -> bool {
+        matches!(self, Self::Config(_))
+    }
+
+    pub(crate) async fn run(
+        self,
+        context: impl FnOnce() -> Result<crate::context::ClusterContext, ContextError>,
+        api: impl FnOnce() -> Result<ApiClient, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        match self {
+            Self::Image(image) => image.run(context(), api, out).await,
+            Self::Adopt(adopt) => adopt.run(&context()?, out).await,
+            Self::Config(replace) => replace.run(&mut api()?, out).await,
+            Self::Repair(repair) => repair.run(&context()?, out),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! `os config`: replaces `node.yaml` on members, one after the other.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use muster_config::MAX_BYTES;
+use muster_messages::operator::{ReplaceNodeFileReply, ReplaceNodeFileRequest};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::error::OsError;
+use crate::cli::failure::CommandFailure;
+use crate::cli::parse;
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::files;
+use crate::output::{Printer, Render};
+
+/// Time limit for a node to store the file. It reverts a change of its network after a minute.
+const TIMEOUT: Duration = Duration::from_mins(3);
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Replace node.yaml on members that run Muster OS, one after the other; a node that it cuts off reverts, and stops it
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl os config --file prod/node.yaml -n all --dry-run\n  \
+    musterctl os config --file prod/node.yaml -n cp-1")]
+pub(crate) struct ReplaceNodeFile {
+    /// The new node.yaml
+    #[arg(long, short, value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+    /// Only let the nodes check it, and show what it needs
+    #[arg(long)]
+    dry_run: bool,
+}
+
+async fn send(
+    api: &mut ApiClient,
+    text: &str,
+    dry_run: bool,
+) -> Result<ReplaceNodeFileReply, CallError> {
+    let request = ReplaceNodeFileRequest { text: text.to_owned(), dry_run };
+    api.call(CallIdempotency::Idempotent, "replace node.yaml", request, async |client, request| {
+        client.replace_node_file(request).await
+    })
+    .await
+}
+
+/// Returns true once the node has stored the file. It may be silent meanwhile.
+async fn is_stored(api: &mut ApiClient, text: &str) -> bool {
+    let end = Instant::now() + TIMEOUT;
+    while Instant::now() < end {
+        match send(api, text, true).await {
+            Ok(reply) if reply.is_stored || !reply.is_pending => return reply.is_stored,
+            _ => sleep(INTERVAL).await,
+        }
+    }
+    false
+}
+
+impl ReplaceNodeFile {
+    pub(super) async fn run(
+        self,
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let text = files::read(&self.file, MAX_BYTES)?;
+        api.select_all_by_default();
+        let mut plans = Vec::new();
+        // All check it before the first changes.
+        for member in api.selected_members("replace node.yaml").await? {
+            api.select_node(member.name.clone());
+            plans.push((member.name, send(api, &text, true).await?));
+        }
+        for (node, plan) in plans {
+            api.select_node(node.clone());
+            if !self.dry_run && !plan.is_stored {
+                send(api, &text, false).await?;
+                if !is_stored(api, &text).await {
+                    return Err(OsError::NotStored(node).into());
+                }
+            }
+            let needs = [(plan.needs_reboot, "reboot"), (plan.needs_restart, "restart")];
+            let needs =
+                needs.into_iter().find_map(|(is_needed, command)| is_needed.then_some(command));
+            out.item(&NodeFileChange {
+                node,
+                differs: !plan.is_stored,
+                dry_run: self.dry_run,
+                needs,
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeFileChange {
+    node: String,
+    differs: bool,
+    dry_run: bool,
+    /// The command after which all of it is in force.
+    needs: Option<&'static str>,
+}
+
+impl Render for NodeFileChange {
+    fn text(&self) -> String {
+        let Self { node, differs, dry_run, needs } = self;
+        let state = match (differs, dry_run) {
+            (false, _) => "unchanged",
+            (true, true) => "would change",
+            (true, false) => "changed",
+        };
+        let needs = needs.map(|command| format!("; needs `musterctl {command} -n {node}`"));
+        format!("{node}: {state}{}", needs.unwrap_or_default())
+    }
+}

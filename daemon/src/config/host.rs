@@ -1,0 +1,203 @@
+//! Makes a machine of Muster OS what its configuration says. A change of the network is stored only once the node has
+//! reached its cluster with it. So a power cut or a crash reverts it too.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use muster_config::HostConfig;
+use muster_os::host::{self, HostProblems};
+use muster_os::run::{read_text, remove_file};
+use muster_os::stored::{self, MachineDefinition, REVERTED};
+use muster_os::system_disk::SystemDisk;
+use muster_os::{guard, paths};
+use muster_types::{OperatorKey, OperatorRole};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::source::WorkerConfigSource;
+use crate::health::status::StatusReader;
+
+/// Time for networkd to carry a change out. Until then, the old settings may still answer.
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// Time after which a change that has not led to contact is reverted. LACP and STP may take half of it.
+const TRIAL: Duration = Duration::from_mins(1);
+
+/// Time limit of one attempt at contact, and the pause after it.
+const PROBE: Duration = Duration::from_secs(2);
+
+const NETWORK: &str = "machine.network";
+
+const WAS_REVERTED: &str = "cut this node off, so it has the settings from before; correct them and apply them \
+                            again. The only control-plane node must hear from `musterctl` within a minute: use --wait";
+
+/// Number of calls that operators have made to this node.
+static OPERATOR_CALLS: AtomicU64 = AtomicU64::new(0);
+
+pub(crate) fn count_operator_call() {
+    OPERATOR_CALLS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Returns the path of a `node.yaml` that is to replace the stored one.
+pub(crate) fn pending_node_file() -> PathBuf {
+    Path::new(paths::RUN).join("node.yaml.new")
+}
+
+/// Result of a pass.
+#[derive(Debug, Default)]
+pub(super) struct HostOutcome {
+    pub(super) problems: HostProblems,
+    pub(super) needs_reboot: bool,
+}
+
+/// The part of the settings controller for Muster OS.
+#[derive(Debug)]
+pub struct HostSettings {
+    status: StatusReader,
+    /// A worker's way to the control plane.
+    source: WorkerConfigSource,
+    /// The admins as they were last written to the disk; `None` on a worker.
+    recorded_admins: Option<Option<Vec<OperatorKey>>>,
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+impl HostSettings {
+    /// Returns `None` on another system.
+    pub fn new(source: WorkerConfigSource) -> Option<Self> {
+        let status = source.status.clone();
+        paths::is_muster_os().then_some(Self { status, source, recorded_admins: None })
+    }
+
+    /// Applies the settings of the cluster, if they are known, and a pending `node.yaml`. A trial takes up to a minute.
+    pub(super) async fn converge(&mut self, cluster: Option<HostConfig>) -> HostOutcome {
+        if let Err(why) = self.record_admins().await {
+            warn!(why, "cannot record the admins for the maintenance mode");
+        }
+        let changed = self.change(cluster).await;
+        let mut outcome = blocking(apply_stored).await.unwrap_or_else(|why| HostOutcome {
+            problems: [("machine".to_owned(), why)].into(),
+            needs_reboot: false,
+        });
+        outcome.problems.extend(changed.err().map(|why| (NETWORK.to_owned(), why)));
+        outcome
+    }
+
+    async fn change(&self, cluster: Option<HostConfig>) -> Result<(), String> {
+        let Some((wanted, is_risky)) = blocking(move || begin(cluster)).await? else {
+            return Ok(());
+        };
+        let is_kept = !is_risky || self.survives_trial().await;
+        blocking(move || {
+            let stored =
+                if is_kept { wanted.store() } else { stored::write(REVERTED, &wanted.digest()) };
+            forget_pending(&wanted).and(stored)
+        })
+        .await?;
+        if is_kept { Ok(()) } else { Err(WAS_REVERTED.to_owned()) }
+    }
+
+    async fn survives_trial(&self) -> bool {
+        info!("the network has changed; it is reverted unless the node stays in contact");
+        let end = Instant::now() + TRIAL;
+        sleep(SETTLE).await;
+        let calls = OPERATOR_CALLS.load(Ordering::Relaxed);
+        while Instant::now() < end {
+            sleep(PROBE).await;
+            let has_contact = match self.status.group() {
+                None => self.source.fetch(0, true).await.is_ok(),
+                Some(group) if group.state().control_plane_ids().len() > 1 => {
+                    group.catch_up_within(PROBE).await.is_ok()
+                }
+                // It has its quorum without a network.
+                Some(_) => OPERATOR_CALLS.load(Ordering::Relaxed) != calls,
+            };
+            if has_contact {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Keeps a removed admin out of this machine's maintenance mode. That has no clock to trust, so it admits none who expires.
+    async fn record_admins(&mut self) -> Result<(), String> {
+        let admins = self.status.group().map(|group| {
+            let state = group.state();
+            let lasting = state.operators().filter(|one| one.nodes.is_empty() && one.ttl.is_none());
+            lasting
+                .filter(|one| one.role == OperatorRole::Admin)
+                .map(|one| one.public_key)
+                .collect::<Vec<_>>()
+        });
+        if self.recorded_admins.as_ref() == Some(&admins) {
+            return Ok(());
+        }
+        let known = admins.clone().filter(|admins| !admins.is_empty());
+        blocking(move || {
+            SystemDisk::find()?.update_seed(|seed| {
+                seed.has_stale_operators = known.is_none();
+                if let Some(known) = known {
+                    seed.operators = known;
+                }
+            })
+        })
+        .await?;
+        self.recorded_admins = Some(admins);
+        Ok(())
+    }
+}
+
+fn read_stored() -> Result<MachineDefinition, String> {
+    MachineDefinition::read().ok_or_else(|| "cannot read node.yaml".to_owned())
+}
+
+/// Applies what differs from the stored settings. Returns it, and whether it may have cut the node off.
+fn begin(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>, String> {
+    let stored = read_stored()?;
+    let wanted = MachineDefinition {
+        node_file: std::fs::read_to_string(pending_node_file())
+            .unwrap_or_else(|_| stored.node_file.clone()),
+        cluster: cluster.unwrap_or_else(|| stored.cluster.clone()),
+    };
+    if wanted == stored {
+        return remove_file(stored::path(REVERTED)).map(|()| None);
+    }
+    let begun = wanted.config().and_then(|config| {
+        if read_text(stored::path(REVERTED)) == wanted.digest() {
+            return Err(WAS_REVERTED.to_owned());
+        }
+        host::network_problem(&config.host).map_or_else(|| host::apply_live(&config.host), Err)
+    });
+    if begun.is_err() {
+        forget_pending(&wanted)?;
+    }
+    Ok(Some((wanted, begun?)))
+}
+
+/// Leaves a file that has arrived since.
+fn forget_pending(done: &MachineDefinition) -> Result<(), String> {
+    let is_done =
+        std::fs::read_to_string(pending_node_file()).is_ok_and(|text| text == done.node_file);
+    if is_done { remove_file(pending_node_file()) } else { Ok(()) }
+}
+
+/// Applies the stored settings, which also ends a trial that has failed.
+fn apply_stored() -> Result<HostOutcome, String> {
+    let config = read_stored()?.config()?.host;
+    host::apply_live(&config)?;
+    let (booted, mut problems) = host::booted();
+    problems.extend(host::network_problem(&config).map(|why| (NETWORK.to_owned(), why)));
+    let mut wanted = config.at_boot();
+    if guard::have_failed(wanted.kernel_args.as_deref().unwrap_or_default()) {
+        let why = "the machine did not boot with these, so it has those from before".to_owned();
+        problems.insert("machine.install.extraKernelArgs".to_owned(), why);
+        wanted.kernel_args.clone_from(&booted.kernel_args);
+    }
+    Ok(HostOutcome { problems, needs_reboot: wanted != booted })
+}
