@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Emulated machines on one bridge, in a network namespace without a route out; sourced. `work` has their files.
-# Machine N has the MAC address 52:54:00:00:00:0N, and gets 10.99.0.1N by DHCP.
+# Machine N has the MAC address 52:54:00:00:00:0N, and gets 10.99.0.1N by DHCP. Machine 1 also gets the name cp-1.
 # shellcheck disable=SC2154 # variables of os.sh
 
 fail() { echo "FAILED: $*" >&2 && exit 1; }
@@ -36,6 +36,7 @@ start_network() {
   ip link set lab up
   local n hosts=()
   for n in {1..9}; do hosts+=("--dhcp-host=52:54:00:00:00:0$n,10.99.0.1$n"); done
+  hosts[0]+=,cp-1
   dnsmasq --conf-file=/dev/null --port=0 --interface=lab --bind-interfaces --no-ping --user=root \
     --dhcp-range=10.99.0.100,10.99.0.200 --dhcp-option=option:ntp-server,10.99.0.250 \
     --dhcp-leasefile="$work/leases" --pid-file="$work/dnsmasq.pid" "${hosts[@]}" "$@"
@@ -76,6 +77,16 @@ stop_lab() {
   for file in "$work"/*.pid; do [[ ! -e $file ]] || cut_power "$(basename "$file" .pid)"; done
 }
 
+# Keeps the consoles if the part has failed: its exit code, its name.
+end_part() {
+  stop_lab
+  if (($1)); then
+    mkdir -p "$repository/target/reports/os-$2"
+    find "$work" -name '*.console' -print -exec tail -n 12 {} \; -exec cp -t "$repository/target/reports/os-$2" {} +
+  fi
+  rm -rf "$work"
+}
+
 monitor() { socat - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r'; }
 
 console() { tr -d '\r' <"$work/$1.console"; }
@@ -87,3 +98,24 @@ shows() { eventually 1200 grep -Eaq -- "$2" "$work/$1.console"; }
 forget_console() { cat "$work/$1.console" >>"$work/$1.earlier" && : >"$work/$1.console"; }
 
 code_of() { console "$1" | awk '$1 == "code" { code = $2 } END { print code }'; }
+
+say() { printf '\n-- %s (%d s)\n' "$1" "$SECONDS"; }
+
+# Prints the path of an image's file: name, ending.
+built() { echo "$images/$1/muster-os-amd64.$2"; }
+
+# Gives machine N a disk with the first image and a configuration: N, node.yaml.
+make_disk() {
+  musterctl os image --config "$2" --from "$(built first raw)" -o "$1.disk"
+  truncate -s 8G "$1.disk"
+}
+
+# An emulated machine answers late.
+ctl() { musterctl --timeout 3m "$@"; }
+
+healthy() { eventually 1200 musterctl --timeout 30s health "$@"; }
+
+# Succeeds if a node runs the image with this number: node, number.
+runs() { prints "IMAGE_VERSION=.*\\+os\\.$2\"" ctl read /usr/lib/os-release -n "$1"; }
+
+boot_id() { ctl read /proc/sys/kernel/random/boot_id -n "$1"; }

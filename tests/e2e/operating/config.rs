@@ -144,7 +144,7 @@ fn a_dry_run_asks_the_machines(cluster: &LabCluster) -> Result<()> {
             "runs no Kubernetes",
             "! cp-2: /dev/none: the machine has no such disk",
             "! cp-2: eth9: the machine has no such link",
-            "(managed by the host",
+            "elsewhere managed by the host",
             "(live)",
         ];
         ensure!(dry.code == Some(1) && parts.iter().all(|part| dry.out.contains(part)), "{dry:?}");

@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Builds Muster OS, and boots it on emulated machines. Needs root and a build.
+#
+#   tests/os.sh [PART]...
+#
+#   image        no shell in it, its size, and two equal builds
+#   cluster      three machines from one image: network changes, an upgrade under load, rollback, reset
+#   fallback     images that are refused or do not boot, a power cut while a slot is written, a damaged slot
+#   install      from a USB stick, with a power cut; the recovery of an admin from a CD
+#   adopt        maintenance mode over PXE, a stranger, bad configurations, machine.install.image
+#   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
+#
+# MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in
+# target/reports. No machine has a route out.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=tests/common.sh
+. tests/common.sh
+need_root
+MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
+export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
+repository=$PWD parts=(image cluster fallback install adopt kubernetes)
+
+if [[ ${1-} == --inside ]]; then
+  work=$(mktemp -d) images=$MUSTER_OS_IMAGES
+  export MUSTER_CONFIG=$work/contexts KUBECONFIG=$work/kubeconfig
+  # shellcheck source=tests/os/lab.sh
+  . tests/os/lab.sh
+  trap 'end_part $? "$2"' EXIT
+  cd "$work"
+  # shellcheck source=/dev/null
+  . "$repository/tests/os/$2.sh"
+  exit
+fi
+
+(($#)) || set -- "${parts[@]}"
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk python3-virt-firmware
+if [[ ! ${MUSTER_OS_IMAGES-} ]]; then
+  MUSTER_OS_IMAGES=$(mktemp -d)
+  trap 'rm -rf "$MUSTER_OS_IMAGES"' EXIT
+fi
+export MUSTER_OS_IMAGES
+# shellcheck source=tests/os/images.sh
+. tests/os/images.sh
+for part; do
+  images_of "$part"
+  step "$part" unshare --net "$repository/tests/os.sh" --inside "$part"
+done

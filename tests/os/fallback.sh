@@ -1,0 +1,96 @@
+# shellcheck shell=bash
+# The part `fallback` of tests/os.sh.
+
+start_network
+musterctl init lab --control-planes 1
+make_disk 1 lab/node.yaml
+# An earlier installation has left a default that would select an entry without tries.
+jq -n --arg data "$(printf 'muster-*\0' | iconv -t UTF-16LE | od -An -v -tx1 | tr -d ' \n')" \
+  '{version: 2, variables: [{name: "LoaderEntryDefault", guid: "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f", attr: 7, $data}]}' >vars.json
+virt-fw-vars --loglevel error --input /usr/share/OVMF/OVMF_VARS_4M.fd --set-json vars.json --output 1.vars
+power_on 1
+shows 1 'state +ready'
+healthy
+
+upgrade() { ctl upgrade --image "$1" --sign --allow-outage --settle 5s --deadline "${2:-20m}"; }
+
+# Starts an upgrade, and does not watch it.
+begin_upgrade() {
+  forget_console 1
+  upgrade "$@" &>upgrade.log &
+  echo $! >upgrade.pid
+}
+
+# Packs the second image again, after a command has changed its files.
+repack() {
+  rm -rf files changed.release && mkdir files && tar -C files -xf "$(built second release)"
+  truncate -s 4096 files/os-root files/os-kernel
+  (cd files && eval "$2")
+  musterctl release build files changed.release --release-version "$(jq -r .version files/os).$1" >/dev/null
+}
+
+forget_releases() { ctl release list -o json | jq -r '.releases[].version' | xargs -rn 1 musterctl --timeout 3m release remove; }
+
+say 'what cannot work is refused before anything is written'
+booted=$(boot_id cp-1)
+refuses 'not signed|no signature' ctl upgrade --image "$(built second release)" --allow-outage
+repack large 'truncate -s 33M os-verity'
+refuses 'too large' upgrade changed.release
+repack etcd "jq '.etcd = \"3.6.5\"' os >new && mv new os"
+refuses 'add --upgrade-etcd' upgrade changed.release
+# The header of a program for arm64.
+repack arm64 "printf '\\177ELF\\2\\1\\1\\0\\0\\0\\0\\0\\0\\0\\0\\0\\2\\0\\267\\0' >musterd"
+refuses 'aarch64' upgrade changed.release
+[[ $(boot_id cp-1) == "$booted" ]]
+prints 'size= *4194304, .*muster-root-b' sfdisk --dump 1.disk
+[[ $(sfdisk --part-uuid 1.disk 5 | tr -d - | tr A-F a-f) != "$(jq -r '.rootHash[:32]' "$(built second json)")" ]]
+forget_releases
+
+# Arguments: the image, a line of its console, the reason in the rollout, its deadline.
+falls_back() {
+  begin_upgrade "$(built "$1" release)" "${4-}"
+  shows 1 "$2"
+  forget_console 1
+  shows 1 'Muster OS .*os\.1 .slot a'
+  shows 1 'state +ready'
+  eventually 300 prints "it returned to .*$3" ctl rollout status
+  cut_power upgrade
+  runs cp-1 1
+  eventually 120 ctl rollout abort
+  forget_releases
+}
+
+say 'a kernel that panics'
+falls_back panics 'Kernel panic' 'did not boot'
+say 'a kernel that hangs'
+falls_back hangs 'Kernel panic' 'did not boot'
+say 'a musterd that fails'
+falls_back fails 'os\.5 .slot b' 'exit'
+say 'an image without a network'
+falls_back offline 'os\.6 .slot b' 'confirm' 1m
+
+say 'a power cut while the slot is written'
+slot_b=$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[4].start') * 512))
+tar -xf "$(built second release)" os-root
+begin_upgrade "$(built second release)"
+until cmp -s -n 65536 -i "0:$slot_b" os-root 1.disk; do kill -0 $! && sleep 0.05; done
+cut_power 1
+[[ $(sfdisk --part-uuid 1.disk 5 | tr -d - | tr A-F a-f) != "$(jq -r '.rootHash[:32]' "$(built second json)")" ]] ||
+  fail 'the power was cut too late'
+power_on 1
+shows 1 'os\.1 .slot a'
+shows 1 'os\.2 .slot b'
+eventually 1200 prints 'finished' ctl rollout status
+cut_power upgrade
+runs cp-1 2
+
+say 'a slot that is damaged later'
+eventually 120 prints 'muster-[0-9]+\+3\.conf' ctl ls /boot/loader/entries -n cp-1
+cut_power 1
+head -c 65536 /dev/zero | dd of=1.disk oflag=seek_bytes seek=$((slot_b + 65536)) conv=notrunc status=none
+forget_console 1
+power_on 1
+shows 1 'dm-verity device corrupted'
+shows 1 'os\.1 .slot a'
+eventually 1200 runs cp-1 1
+prints 'did not boot' ctl status -n cp-1 -o json

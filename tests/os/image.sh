@@ -1,0 +1,32 @@
+# shellcheck shell=bash
+# The part `image` of tests/os.sh.
+
+say 'every executable is known, and none is setuid'
+awk '$1 ~ /^-.*x/ { print $3 }' "$(built full files)" >executables
+# shellcheck disable=SC2154 # of os.sh
+diff "$repository/tests/os/executables" executables
+(($(wc -l <executables) <= 70))
+if grep -E '^-[^ ]*[sS]|/bin/(.*sh|busybox|perl|python.*|awk|login|agetty|su|sudo|apt.*|dpkg.*)$|/sshd$' "$(built full files)"; then
+  fail 'the image has these'
+fi
+
+say 'drivers, firmware and the SBOM'
+for name in igb.ko r8169.ko mlx5_core.ko nvme.ko megaraid_sas.ko hv_netvsc.ko vmxnet3.ko rtl_nic/ bnx2x/; do
+  grep -qF "/$name" "$(built full files)" || fail "the image lacks $name"
+done
+jq -e '[.components[].name] | index("systemd") and index("rustls") and index("etcd") and index("kubernetes-node")
+  and any(startswith("linux-image")) and (index("bash") | not)' "$(built full cdx.json)"
+
+say 'two builds have the same root hash'
+cmp "$(built first json)" "$(built again json)"
+
+say 'bad input to os image'
+musterctl init lab
+refuses 'no image of Muster OS' musterctl os image --config lab/node.yaml --from lab/node.yaml -o a.raw
+sed 's/^machine:/&\n  stateDir: \/srv/' lab/node.yaml >other.yaml
+refuses 'remove machine.stateDir' musterctl os image --config other.yaml --from "$(built first raw)" -o a.raw
+[[ ! -e a.raw ]]
+cp --sparse=always "$(built first raw)" muster-os-amd64.raw
+prints 'holds the token' musterctl os image --config lab/node.yaml -o a.raw
+[[ $(stat -c %a a.raw) == 600 ]]
+refuses 'exists' musterctl os image --config lab/node.yaml -o a.raw

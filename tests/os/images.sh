@@ -1,0 +1,46 @@
+# shellcheck shell=bash
+# The images that the parts of tests/os.sh boot; sourced, from the root of the workspace.
+
+# Builds an image unless it exists: name, number of its version, further options of build.sh.
+image() {
+  local to=$MUSTER_OS_IMAGES/$1
+  [[ ! -d $to ]] || return 0
+  step "the image $1" deploy/os/build.sh --out "$to.new" --version "$("$MUSTER_BIN/musterd" -V | cut -d ' ' -f 2)+os.$2" \
+    --emulation --unsigned --formats release "${@:3}" >/dev/null
+  mv "$to.new" "$to"
+}
+
+small() { image "$@" --drivers virtio --no-kubernetes; }
+
+# An image with programs that only fail, which also makes it quick to send. A fourth argument is a line for tmpfiles.d.
+broken() {
+  local overlay name
+  overlay=$(mktemp -d)
+  for name in bin/musterd lib/muster/etcd lib/muster/etcdutl; do install -D /bin/false "$overlay/usr/$name"; done
+  [[ ! ${4-} ]] || install -D -m 0644 /dev/stdin "$overlay/usr/lib/tmpfiles.d/broken.conf" <<<"$4"
+  small "$1" "$2" --overlay "$overlay" --kernel-args "$3"
+  rm -r "$overlay"
+}
+
+images_of() {
+  local overlay
+  case $1 in
+    image | kubernetes)
+      deploy/kubernetes/prepare.sh
+      image full 1 --formats raw --components target/kubernetes
+      ;;&
+    image) small again 1 ;;&
+    image | cluster | fallback | install | adopt) small first 1 --formats raw,iso,pxe ;;&
+    cluster | fallback | adopt) small second 2 ;;&
+    fallback)
+      broken panics 3 rdinit=/none
+      broken hangs 4 panic=0 'w /proc/sysrq-trigger - - - - c'
+      broken fails 5 loglevel=4
+      overlay=$(mktemp -d)
+      mkdir -p "$overlay/usr/lib/systemd/system"
+      ln -s /dev/null "$overlay/usr/lib/systemd/system/systemd-networkd.service"
+      small offline 6 --overlay "$overlay"
+      rm -r "$overlay"
+      ;;
+  esac
+}

@@ -1,0 +1,52 @@
+# shellcheck shell=bash
+# The part `install` of tests/os.sh.
+
+start_network
+musterctl init lab --control-planes 1
+# The stick fits the selector too, and `wipe` would allow it.
+sed -i 's/^machine:/&\n  install: {wipe: true, diskSelector: {size: ">= 8GB"}}/' lab/node.yaml
+musterctl os image --config lab/node.yaml --from "$(built first iso)" -o lab.iso
+medium=$(stat -c %s lab.iso) && before=$(sha256sum <lab.iso)
+truncate -s 8G 1.disk lab.iso
+stick=(-device qemu-xhci -drive 'if=none,id=stick,format=raw,file=lab.iso' -device 'usb-storage,drive=stick,bootindex=0')
+
+say 'a power cut during the installation leaves no node'
+power_on 1 "${stick[@]}"
+shows 1 'installs itself on /dev/vda'
+until (($(stat -c %b 1.disk) > 20000)); do sleep 0.05; done
+cut_power 1
+refuses 'does not contain a recognized partition table' sfdisk --dump 1.disk
+
+say 'the next boot installs, and only the installed system founds the cluster'
+forget_console 1
+power_on 1 "${stick[@]}"
+shows 1 'state +ready'
+[[ $(console 1 | grep -a '^Muster OS\|state  ' | grep -aB 1 'state *\(ready\|has joined\)' | grep -ac '(live)') == 0 ]]
+healthy
+[[ $(head -c "$medium" lab.iso | sha256sum) == "$before" ]]
+id=$(ctl members -o json | jq -er '.members[0].id')
+
+say 'the stick boots again, and another disk takes the name /dev/vda: the node stays'
+monitor 1 system_powerdown >/dev/null
+eventually 300 test ! -e 1.pid
+forget_console 1
+truncate -s 8G other.disk
+rm 1.vars
+power_on 1 "${stick[@]}" -drive 'if=none,id=other,format=raw,file=other.disk' -device virtio-blk-pci,drive=other
+shows 1 'starts the node on /dev/vdb'
+shows 1 'state +ready'
+healthy
+[[ $(ctl members -o json | jq -er '.members[0].id') == "$id" && $(stat -c %b other.disk) == 0 ]]
+
+say 'a new admin, from a CD and with the code of the console'
+musterctl os image --from "$(built first iso)" -o rescue.iso
+key=$(musterctl operator keygen new.key)
+cut_power 1
+forget_console 1
+rm 1.vars
+power_on 1 -drive 'if=none,id=cd,media=cdrom,format=raw,file=rescue.iso' -device ide-cd,drive=cd,bootindex=0
+shows 1 'has a node on /dev/vda'
+eventually 60 refuses 'takes no key' musterctl os recover-admin 10.99.0.11 --public-key "$key"
+code_of 1 | musterctl os recover-admin 10.99.0.11 --public-key "$key" --code
+shows 1 'has consented'
+eventually 120 prints 'recovered-admin' ctl operator list
