@@ -108,6 +108,8 @@ impl CommandError for InitError {
 /// New secrets and the configuration template of a cluster that does not exist yet.
 pub(crate) struct NewCluster {
     pub(crate) template: ConfigTemplate,
+    /// Further items of `patches`, with which the template ends.
+    pub(crate) patches: String,
     identity: OperatorIdentity,
     token: Token,
     operator: String,
@@ -143,12 +145,13 @@ impl NewCluster {
             kubernetes: None,
             etcd_binary: None,
         };
-        Self { template, identity, token, operator: operator.to_owned(), release_keys }
+        let (operator, patches) = (operator.to_owned(), String::new());
+        Self { template, patches, identity, token, operator, release_keys }
     }
 
     /// Renders `node.yaml` and checks it with the parser that nodes use.
     pub(crate) fn document(&self) -> Result<Zeroizing<String>, ConfigError> {
-        let text = self.template.render();
+        let text = Zeroizing::new([self.template.render().as_str(), &self.patches].concat());
         let check = |text: &str| text.parse::<Token>().map(drop).map_err(|e| e.to_string());
         ConfigDocument::parse(&text, &check).map(|_| text)
     }

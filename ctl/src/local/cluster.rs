@@ -6,6 +6,7 @@ use muster_types::NodeName;
 
 use super::log::last_log_line;
 use super::program::NodePrograms;
+use super::qemu::QemuRecord;
 use super::record::{ClusterRecord, ClusterRecordError, LocalClusterNode, Provider};
 use crate::files;
 
@@ -27,7 +28,7 @@ impl LocalCluster {
     pub(crate) fn open(directory: PathBuf) -> Result<Self, ClusterRecordError> {
         let record = ClusterRecord::read(&directory)?;
         match record.provider() {
-            Provider::Process => {}
+            Provider::Process | Provider::Qemu(_) => {}
             Provider::Docker(docker) => docker.check_engine()?,
         }
         Ok(Self { directory, record, is_new: false })
@@ -36,7 +37,9 @@ impl LocalCluster {
     /// Returns true if all nodes have been started before.
     pub(crate) fn has_run(&self) -> bool {
         match self.record.provider() {
-            Provider::Process => self.record.nodes.iter().all(|node| node.process.is_some()),
+            Provider::Process | Provider::Qemu(_) => {
+                self.record.nodes.iter().all(|node| node.process.is_some())
+            }
             Provider::Docker(_) => !self.is_new,
         }
     }
@@ -45,7 +48,7 @@ impl LocalCluster {
     pub(crate) fn running(&self) -> Result<(Vec<NodeName>, Vec<NodeName>), ClusterRecordError> {
         let nodes = self.record.nodes.iter();
         let (running, stopped): (Vec<_>, Vec<_>) = match self.record.provider() {
-            Provider::Process => nodes.partition(|node| node.is_running()),
+            Provider::Process | Provider::Qemu(_) => nodes.partition(|node| node.is_running()),
             Provider::Docker(docker) => {
                 let containers = docker.running()?;
                 nodes.partition(|node| containers.contains(&docker.container(&node.name)))
@@ -66,13 +69,20 @@ impl LocalCluster {
                 self.record.check_startable(&self.directory)
             }
             Provider::Docker(docker) => Ok(docker.check_startable(&self.running()?.1)?),
+            Provider::Qemu(_) => {
+                QemuRecord::check_host(&self.directory)?;
+                let mut vms = self.record.nodes.iter().map(|node| node.vm(&self.directory));
+                Ok(vms.try_for_each(|vm| vm.check_files())?)
+            }
         }
     }
 
     /// Creates the network if it does not exist.
     pub(crate) async fn start_network(&mut self) -> Result<(), ClusterRecordError> {
         match self.record.provider() {
-            Provider::Process => self.record.start_network(&self.directory).await,
+            Provider::Process | Provider::Qemu(_) => {
+                self.record.start_network(&self.directory).await
+            }
             Provider::Docker(docker) if self.is_new => {
                 Ok(docker.create_network(self.record.address_block(&self.directory)?)?)
             }
@@ -83,32 +93,32 @@ impl LocalCluster {
     /// Starts the node at this index of the record.
     pub(crate) fn start_node(&mut self, index: usize) -> Result<(), ClusterRecordError> {
         let (directory, node) = (&self.directory, &self.record.nodes[index]);
-        match self.record.provider() {
+        let log = || files::open_log(&self.record.log(directory, node.name.as_str()));
+        let process = match self.record.provider() {
             Provider::Process => {
-                let log = files::open_log(&node.log(directory))?;
                 let machines = self.record.kubernetes.as_ref();
-                let process = node.start(&NodePrograms::find()?, machines, directory, &log)?;
-                self.record.nodes[index].process = Some(process);
-                // At once, so that `destroy` finds the process even if this program is killed.
-                self.record.write(directory)
+                node.start(&NodePrograms::find()?, machines, directory, &log()?)?
             }
+            Provider::Qemu(qemu) => node.vm(directory).start(qemu, &log()?)?,
             Provider::Docker(docker) => {
                 if self.is_new {
                     let config = directory.join("node.yaml");
                     docker.create_container(&node.name, node.address, &config)?;
                 }
-                Ok(docker.start(&node.name)?)
+                return Ok(docker.start(&node.name)?);
             }
-        }
+        };
+        self.record.nodes[index].process = Some(process);
+        // At once, so that `destroy` finds the process even if this program is killed.
+        self.record.write(directory)
     }
 
     /// Stops these nodes concurrently. Returns how many were still running.
     pub(crate) async fn stop(&self, names: &[NodeName]) -> Result<usize, ClusterRecordError> {
         match self.record.provider() {
-            Provider::Process => {
+            Provider::Process | Provider::Qemu(_) => {
                 let nodes = self.record.nodes.iter().filter(|node| names.contains(&node.name));
-                let processes = nodes.filter_map(|node| node.process.clone()).collect();
-                Ok(self.record.stop_nodes(processes).await?)
+                Ok(self.record.shut_down(&self.directory, &nodes.collect::<Vec<_>>()).await?)
             }
             Provider::Docker(docker) => Ok(docker.stop(names)?),
         }
@@ -117,14 +127,16 @@ impl LocalCluster {
     /// Ends the nodes for good, and removes what they have outside of the directory. Returns how many were running.
     pub(crate) async fn discard(&self) -> Result<usize, ClusterRecordError> {
         match self.record.provider() {
-            Provider::Process => Ok(self.record.discard().await?),
+            Provider::Process | Provider::Qemu(_) => Ok(self.record.discard().await?),
             Provider::Docker(docker) => Ok(docker.remove()?),
         }
     }
 
     pub(crate) fn last_log_line(&self, node: &LocalClusterNode) -> Option<String> {
         match self.record.provider() {
-            Provider::Process => last_log_line(&node.log(&self.directory)),
+            Provider::Process | Provider::Qemu(_) => {
+                last_log_line(&self.record.log(&self.directory, node.name.as_str()))
+            }
             Provider::Docker(docker) => docker.last_log_line(&node.name),
         }
     }
@@ -132,12 +144,20 @@ impl LocalCluster {
     /// Says where the log of a node is. `node` may be `*`.
     pub(crate) fn describe_log(&self, node: &str) -> String {
         match self.record.provider() {
-            Provider::Process => {
-                self.directory.join(node).join("musterd.log").display().to_string()
+            Provider::Process | Provider::Qemu(_) => {
+                self.record.log(&self.directory, node).display().to_string()
             }
             Provider::Docker(docker) => {
                 format!("`docker logs {}-{}`", docker.network, node.replace('*', "NODE"))
             }
+        }
+    }
+
+    /// Name of the program that ends when a node does.
+    pub(crate) fn program(&self) -> &'static str {
+        match self.record.provider() {
+            Provider::Process | Provider::Docker(_) => "musterd",
+            Provider::Qemu(_) => "QEMU",
         }
     }
 
@@ -152,6 +172,7 @@ impl LocalCluster {
         match self.record.provider() {
             Provider::Process => ("process", "processes"),
             Provider::Docker(_) => ("container", "containers"),
+            Provider::Qemu(_) => ("virtual machine", "virtual machines"),
         }
     }
 }

@@ -1,4 +1,4 @@
-# Network of a local cluster with Kubernetes; machines.rs runs this with `bash -c`. BRIDGE is the id of the process
+# Network of a local cluster in namespaces or in QEMU; musterctl runs this with `bash -c`. BRIDGE is the id of the process
 # that holds the bridge's network namespace. No namespace has a name or a mount, so each ends with its processes.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
@@ -39,6 +39,14 @@ case $1 in
     umount --lazy /sys
     mount -t sysfs sysfs /sys
     exec "${@:4}"
+    ;;
+  # vm BRIDGE TAP DIRECTORY COMMAND...: runs QEMU in the bridge's namespace, where it has a tap device.
+  vm)
+    bridge=$2
+    in_bridge link show "$3" &>/dev/null || in_bridge tuntap add "$3" mode tap
+    in_bridge link set "$3" up master lan
+    cd "$4"
+    exec nsenter --net --target "$bridge" "${@:5}"
     ;;
   # check PROGRAMS ADDRESS COMMAND...: runs a command with a node's programs and address, likewise in new namespaces.
   check)

@@ -5,18 +5,20 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use futures::future::join_all;
 use muster_types::format::{self, NewerFormat, RecordError};
 use muster_types::{NodeName, Role};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use super::addresses::AddressBlock;
+use super::bridge::{Bridge, MachineError};
 use super::docker::{DockerError, DockerRecord};
-use super::machines::{LocalMachinesRecord, MachineError, STATE_DIR, remove_cgroups};
+use super::machines::{LocalMachinesRecord, STATE_DIR, remove_cgroups};
 use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity, processes_with_open};
 use super::program::{MusterdNotFound, NodePrograms};
+use super::qemu::{QemuRecord, VirtualMachine};
 use crate::files::{self, FileError};
 
 const FILE: &str = "cluster.yaml";
@@ -78,8 +80,11 @@ fn processes(pids: &[u32]) -> String {
 /// Format of a record with `kubernetes`: a version without that field would start such nodes on the real machine.
 const MACHINES_FORMAT: u32 = 2;
 
-/// Newest format that this build reads. For the same reason, a record with `docker` has it.
-const FORMAT: u32 = 3;
+/// Format of a record with `docker`, for the same reason.
+const DOCKER_FORMAT: u32 = 3;
+
+/// Newest format that this build reads. A record with `qemu` has it.
+const FORMAT: u32 = 4;
 
 /// Record of a local cluster, written by `cluster create`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +100,8 @@ pub(crate) struct ClusterRecord {
     pub(crate) kubernetes: Option<LocalMachinesRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     docker: Option<DockerRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    qemu: Option<QemuRecord>,
     /// None if `cluster create` adds the cluster to no kubeconfig.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubeconfig: Option<KubeconfigRecord>,
@@ -105,6 +112,7 @@ pub(crate) struct ClusterRecord {
 pub(crate) enum Provider<'a> {
     Process,
     Docker(&'a DockerRecord),
+    Qemu(&'a QemuRecord),
 }
 
 /// The kubeconfig to which a local cluster is added.
@@ -138,13 +146,15 @@ impl LocalClusterNode {
         self.process.as_ref().is_some_and(ProcessIdentity::is_alive)
     }
 
-    /// State directory of `musterd`, or the disk of its machine.
+    /// State directory of `musterd`, the disk of its machine, or the files of its virtual machine.
     fn state(&self, cluster: &Path) -> PathBuf {
         self.directory(cluster).join("state")
     }
 
-    pub(crate) fn log(&self, cluster: &Path) -> PathBuf {
-        self.directory(cluster).join("musterd.log")
+    /// Returns this node as a virtual machine.
+    pub(crate) fn vm(&self, cluster: &Path) -> VirtualMachine {
+        let (name, directory) = (self.name.clone(), self.state(cluster));
+        VirtualMachine { name, address: self.address, directory }
     }
 
     /// Starts this node with its output in `log`.
@@ -190,20 +200,36 @@ impl ClusterRecord {
     ) -> Self {
         let format = if kubernetes.is_some() { MACHINES_FORMAT } else { format::first() };
         let (name, block) = (name.to_owned(), block.to_string());
-        Self { format, name, block, nodes, kubernetes, docker: None, kubeconfig: None }
+        Self { format, name, block, nodes, kubernetes, docker: None, qemu: None, kubeconfig: None }
     }
 
     /// Returns this cluster with containers as its nodes.
     pub(crate) fn in_docker(self, docker: DockerRecord, kubeconfig: KubeconfigRecord) -> Self {
-        Self { format: FORMAT, docker: Some(docker), kubeconfig: Some(kubeconfig), ..self }
+        Self { format: DOCKER_FORMAT, docker: Some(docker), kubeconfig: Some(kubeconfig), ..self }
+    }
+
+    /// Returns this cluster with virtual machines as its nodes.
+    pub(crate) fn in_qemu(self, qemu: QemuRecord) -> Self {
+        Self { format: FORMAT, qemu: Some(qemu), ..self }
     }
 
     pub(crate) fn provider(&self) -> Provider<'_> {
-        self.docker.as_ref().map_or(Provider::Process, Provider::Docker)
+        match (&self.docker, &self.qemu) {
+            (Some(docker), _) => Provider::Docker(docker),
+            (None, Some(qemu)) => Provider::Qemu(qemu),
+            (None, None) => Provider::Process,
+        }
+    }
+
+    /// Returns the file with the output of a node that is no container.
+    pub(crate) fn log(&self, directory: &Path, node: &str) -> PathBuf {
+        directory.join(node).join(if self.qemu.is_some() { "console.log" } else { "musterd.log" })
     }
 
     pub(crate) fn has_kubernetes(&self) -> bool {
-        self.kubernetes.is_some() || self.docker.is_some()
+        self.kubernetes.is_some()
+            || self.docker.is_some()
+            || self.qemu.as_ref().is_some_and(|qemu| qemu.kubernetes)
     }
 
     /// Returns the endpoint and the URL of Kubernetes' API of each node whose ports are published.
@@ -251,36 +277,57 @@ impl ClusterRecord {
         self.nodes.iter().filter_map(|node| node.process.clone()).collect()
     }
 
-    /// With Kubernetes, creates the network unless nodes run in it. Nodes that have lost theirs are stopped.
+    fn bridge(&self) -> Option<&Bridge> {
+        let of_vms = self.qemu.as_ref().map(|qemu| &qemu.bridge);
+        of_vms.or(self.kubernetes.as_ref().map(|machines| &machines.bridge))
+    }
+
+    /// Creates the bridge of a cluster that has one, unless nodes run on it. Nodes that have lost theirs are stopped.
     pub(crate) async fn start_network(
         &mut self,
         directory: &Path,
     ) -> Result<(), ClusterRecordError> {
-        let Some(mut machines) = self.kubernetes.clone() else { return Ok(()) };
-        if machines.bridge.as_ref().is_some_and(ProcessIdentity::is_alive)
-            && self.has_running_node()
-        {
-            return Ok(remove_cgroups(&self.processes())?);
+        let Some(bridge) = self.bridge() else { return Ok(()) };
+        if bridge.is_alive() && self.has_running_node() {
+            return Ok(self.clean_up_after(&self.processes())?);
         }
-        self.stop().await?;
+        self.shut_down(directory, &self.nodes.iter().collect::<Vec<_>>()).await?;
         let block = self.address_block(directory)?;
-        machines.start_bridge(block)?;
-        self.kubernetes = Some(machines.clone());
+        let bridge = Bridge::start(block)?;
+        if let Some(machines) = &mut self.kubernetes {
+            machines.bridge.clone_from(&bridge);
+        } else if let Some(qemu) = &mut self.qemu {
+            qemu.bridge.clone_from(&bridge);
+        }
         // At once, so that `destroy` finds the process even if this program is killed.
         self.write(directory)?;
-        Ok(machines.connect(directory, block)?)
+        if self.kubernetes.is_some() {
+            LocalMachinesRecord::write_script(directory)?;
+        }
+        Ok(bridge.connect(block)?)
     }
 
     fn has_running_node(&self) -> bool {
         self.nodes.iter().any(LocalClusterNode::is_running)
     }
 
-    /// Stops all nodes concurrently. Returns how many were still running.
-    async fn stop(&self) -> Result<usize, MachineError> {
-        self.stop_nodes(self.processes()).await
+    /// Shuts these nodes down concurrently, and the network with the last one. Returns how many were still running.
+    pub(super) async fn shut_down(
+        &self,
+        directory: &Path,
+        nodes: &[&LocalClusterNode],
+    ) -> Result<usize, MachineError> {
+        let running = nodes.iter().filter(|node| node.is_running()).count();
+        let started = nodes.iter().filter_map(|node| Some((*node, node.process.as_ref()?)));
+        if self.qemu.is_some() {
+            let vms = started.clone();
+            join_all(vms.map(|(node, process)| node.vm(directory).power_off(process))).await;
+        }
+        self.stop_nodes(started.map(|(_, process)| process.clone()).collect()).await?;
+        Ok(running)
     }
 
-    /// Like [`Self::stop`], for nodes that never start again. Machines get no time to shut down.
+    /// Like [`Self::shut_down`], for all nodes. Machines get no time to shut down.
     pub(crate) async fn discard(&self) -> Result<usize, MachineError> {
         let running = self.nodes.iter().filter(|node| node.is_running()).count();
         if self.kubernetes.is_some() {
@@ -289,24 +336,26 @@ impl ClusterRecord {
                 .flat_map(ProcessIdentity::children)
                 .for_each(|init| init.kill());
         }
-        self.stop().await.map(|_| running)
+        self.stop_nodes(self.processes()).await.map(|()| running)
     }
 
-    /// Stops these nodes concurrently, and the network with the last one. Returns how many were still running.
-    pub(crate) async fn stop_nodes(
-        &self,
-        nodes: Vec<ProcessIdentity>,
-    ) -> Result<usize, MachineError> {
-        let Some(machines) = &self.kubernetes else { return Ok(stop_all(nodes).await?) };
-        let running = nodes.iter().filter(|node| node.is_alive()).count();
-        // A machine's process ignores SIGTERM. Its child is the machine's init, which ends last.
-        stop_all(nodes.iter().flat_map(ProcessIdentity::children).collect()).await?;
-        stop_all(nodes.clone()).await?;
-        if !self.has_running_node() {
-            machines.stop_bridge().await?;
+    /// Ends the processes of these nodes concurrently, and the network with the last one.
+    async fn stop_nodes(&self, nodes: Vec<ProcessIdentity>) -> Result<(), MachineError> {
+        if self.kubernetes.is_some() {
+            // A machine's process ignores SIGTERM. Its child is the machine's init, which ends last.
+            let inits: Vec<_> = nodes.iter().flat_map(ProcessIdentity::children).collect();
+            stop_all(&inits).await?;
         }
-        remove_cgroups(&nodes)?;
-        Ok(running)
+        stop_all(&nodes).await?;
+        if let Some(bridge) = self.bridge().filter(|_| !self.has_running_node()) {
+            bridge.stop().await?;
+        }
+        self.clean_up_after(&nodes)
+    }
+
+    /// Removes what those of these nodes that have ended leave in the kernel.
+    fn clean_up_after(&self, nodes: &[ProcessIdentity]) -> Result<(), MachineError> {
+        if self.kubernetes.is_some() { remove_cgroups(nodes) } else { Ok(()) }
     }
 
     /// Fails if a `musterd` that is not on record runs in the directory of a node.
@@ -329,7 +378,7 @@ impl ClusterRecord {
         ours.extend(self.kubernetes.iter().map(|_| LocalMachinesRecord::script(directory)));
         check_entries(directory, &ours)?;
         for node in &self.nodes {
-            let log = node.log(directory);
+            let log = self.log(directory, node.name.as_str());
             let ours = [node.state(directory), files::earlier_log(&log), log];
             match check_entries(&node.directory(directory), &ours) {
                 Err(ClusterRecordError::Inspect { source, .. })
@@ -366,22 +415,10 @@ impl ClusterRecord {
     }
 }
 
-/// Stops processes concurrently. Returns how many were still running.
-async fn stop_all(processes: Vec<ProcessIdentity>) -> Result<usize, ProcessError> {
-    let mut stops = JoinSet::new();
-    for process in processes {
-        stops.spawn(async move { process.stop(GRACE_PERIOD).await });
-    }
-    let mut stopped = 0;
-    while let Some(joined) = stops.join_next().await {
-        // Only a panic ends such a task early, and a panic ends this program too.
-        if let Ok(outcome) = joined
-            && outcome?
-        {
-            stopped += 1;
-        }
-    }
-    Ok(stopped)
+/// Stops processes concurrently.
+async fn stop_all(processes: &[ProcessIdentity]) -> Result<(), ProcessError> {
+    let stops = join_all(processes.iter().map(|process| process.stop(GRACE_PERIOD))).await;
+    stops.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
 fn inspect_error(path: &Path) -> impl Fn(std::io::Error) -> ClusterRecordError {
@@ -449,7 +486,7 @@ mod tests {
         let node = LocalClusterNode { address: block.control_plane(1), ..record().nodes.remove(0) };
         let machines = LocalMachinesRecord {
             programs: "/opt/kubernetes".into(),
-            bridge: Some(ProcessIdentity::sample()),
+            bridge: Bridge(Some(ProcessIdentity::sample())),
         };
         let record = ClusterRecord::new("demo", block, vec![node], Some(machines));
         check_sample("ctl/cluster-with-kubernetes.yaml", &record);
@@ -465,6 +502,16 @@ mod tests {
         check_sample("ctl/cluster-in-docker.yaml", &record);
     }
 
+    #[test]
+    fn so_is_one_in_qemu() {
+        let block = AddressBlock::parse("10.77.3.0/24").unwrap();
+        let node = LocalClusterNode { address: block.control_plane(1), ..record().nodes.remove(0) };
+        let bridge = Bridge(Some(ProcessIdentity::sample()));
+        let qemu = QemuRecord { kubernetes: true, memory: 2048, bridge };
+        let record = ClusterRecord::new("demo", block, vec![node], None).in_qemu(qemu);
+        check_sample("ctl/cluster-in-qemu.yaml", &record);
+    }
+
     fn check_sample(name: &str, record: &ClusterRecord) {
         let dir = tempfile::tempdir().unwrap();
         record.write(dir.path()).unwrap();
@@ -476,7 +523,7 @@ mod tests {
         let extended = muster_compat::with_new_fields_json(json.to_string().as_bytes(), &["ports"]);
         fs::write(&path, extended).unwrap();
         assert_eq!(ClusterRecord::read(dir.path()).unwrap(), *record);
-        fs::write(&path, text.replace(&format!("format: {}", record.format), "format: 4")).unwrap();
+        fs::write(&path, text.replace(&format!("format: {}", record.format), "format: 5")).unwrap();
         let error = ClusterRecord::read(dir.path()).unwrap_err();
         assert!(matches!(error, ClusterRecordError::Newer { .. }), "{error}");
     }

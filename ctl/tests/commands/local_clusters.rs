@@ -170,6 +170,18 @@ fn create_without_docker_or_with_an_option_of_another_provider_creates_nothing()
         (["--provider", "docker", "--isolated"], 1, "docker is not on the PATH\n"),
         (["--provider=docker", "--etcd", "etcd"], 2, "--etcd is only for --provider process"),
         (["--provider=process", "--image", "a:1"], 2, "--image is only for --provider docker"),
+        (
+            ["--provider=qemu", "--kubernetes", "k"],
+            2,
+            "--kubernetes is only for --provider process",
+        ),
+        (["--provider=docker", "--memory", "2048"], 2, "--memory is only for --provider qemu"),
+        (["--provider=qemu", "--memory", "2"], 2, "not a whole number from 512"),
+        (
+            ["--provider=qemu", "--image", "a.raw"],
+            1,
+            "lacks qemu-system-x86_64 (Debian: apt install",
+        ),
     ] {
         let args = [&["cluster", "create", "--dir", "c"][..], &options].concat();
         let output = user.run_with(&[("PATH", "/nowhere")], &args);

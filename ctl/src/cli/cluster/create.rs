@@ -10,6 +10,7 @@ use muster_types::error::chain;
 use muster_types::text::counted;
 use muster_types::{DEFAULT_PORT, NodeName, Role};
 use serde::Serialize;
+use zeroize::Zeroizing;
 
 use super::destroy::remove_cluster;
 use super::error::LocalError;
@@ -18,16 +19,17 @@ use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
 use crate::cli::failure::CommandFailure;
 use crate::cli::init::{InitError, NewCluster};
+use crate::cli::os::{find_image, write_disk};
 use crate::cli::{kubeconfig, parse};
 use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::context::ContextStore;
 use crate::files::{self, FileError};
 use crate::local::{
-    AddressBlock, ClusterRecord, DockerEngine, DockerOptions, DockerRecord, LocalCluster,
-    LocalClusterNode, LocalMachinesRecord, NodePrograms, PROGRAMS_DIR, Provider, docker_subnets,
-    find_block, routes,
+    AddressBlock, Bridge, ClusterRecord, DockerEngine, DockerOptions, DockerRecord, Firmware,
+    LocalCluster, LocalClusterNode, LocalMachinesRecord, NodePrograms, PROGRAMS_DIR, Provider,
+    QemuRecord, docker_subnets, find_block, has_kvm, routes,
 };
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, print_notice};
 
 /// Start a cluster on this machine and wait until it is healthy
 #[derive(Debug, Args)]
@@ -56,12 +58,19 @@ pub(crate) struct Create {
     /// Run Kubernetes from the programs in this directory, each node in its own namespaces; needs root
     #[arg(long, value_name = "DIR", value_parser = parse::path)]
     kubernetes: Option<PathBuf>,
-    /// Node image: its name in Docker, or a file to load [default: muster.internal/node:VERSION]
+    /// For Docker, the node image by its name or as a file to load [default: muster.internal/node:VERSION]; for QEMU,
+    /// the raw image of Muster OS
     #[arg(long, value_name = "REF|FILE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     image: Option<String>,
     /// Give the containers no route out of their network, and no outside DNS
     #[arg(long)]
     isolated: bool,
+    /// Run only Muster and etcd in the virtual machines
+    #[arg(long)]
+    no_kubernetes: bool,
+    /// Memory of each virtual machine [default: 2048, or 1024 without Kubernetes]
+    #[arg(long, value_name = "MIB", value_parser = memory, allow_negative_numbers = true)]
+    memory: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -70,6 +79,18 @@ enum ProviderName {
     Process,
     /// Containers with Kubernetes
     Docker,
+    /// Virtual machines with Muster OS; needs root
+    Qemu,
+}
+
+/// What the disks and the firmware of virtual machines are copied from.
+struct VmSources {
+    image: PathBuf,
+    firmware: Firmware,
+}
+
+fn memory(text: &str) -> Result<u32, String> {
+    parse::number(text, 512..=1 << 20, 2048)
 }
 
 fn workers(text: &str) -> Result<u8, String> {
@@ -85,12 +106,21 @@ impl Create {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         self.check_options()?;
-        let mut cluster = self.write(store)?;
+        let directory = self.unused_directory(store)?;
+        let is_qemu = self.provider == ProviderName::Qemu;
+        let sources = is_qemu.then(|| self.find_vm_sources(&directory)).transpose()?;
+        let (mut cluster, node_file) = self.write(store, directory)?;
         let name = cluster.record.name.clone();
+        if let Some(Err(error)) = sources.map(|sources| sources.write_vms(&cluster, &node_file)) {
+            remove_cluster(&cluster, store).await?;
+            store.remove(&name)?;
+            return Err(error);
+        }
         let (timeout, mut started) = (healthy_timeout(timeout, &cluster.record), Vec::new());
         if let Err(why) = run_until_healthy(&mut cluster, (store, timeout), &mut started).await {
-            if !cluster.record.has_kubernetes() {
-                cluster.stop(&started).await.map_err(LocalError::from)?;
+            // The directory stays for its logs. A machine that has not booted would ignore its power button.
+            if is_qemu || !cluster.record.has_kubernetes() {
+                cluster.discard().await.map_err(LocalError::from)?;
                 return Err(LocalError::not_healthy(&cluster, why).into());
             }
             if let Err(error) = remove_cluster(&cluster, store).await {
@@ -121,21 +151,25 @@ impl Create {
 
     /// Fails for an option of another provider.
     fn check_options(&self) -> Result<(), LocalError> {
-        let (provider, options) = match self.provider {
-            ProviderName::Process => {
-                ("docker", [("--image", self.image.is_some()), ("--isolated", self.isolated)])
-            }
-            ProviderName::Docker => (
-                "process",
-                [("--etcd", self.etcd.is_some()), ("--kubernetes", self.kubernetes.is_some())],
-            ),
-        };
-        let given = options.into_iter().find(|(_, is_given)| *is_given);
-        given.map_or(Ok(()), |(option, _)| Err(LocalError::OtherProvider { option, provider }))
+        let is = |provider| self.provider == provider;
+        let process = ("process", is(ProviderName::Process));
+        let qemu = ("qemu", is(ProviderName::Qemu));
+        let options = [
+            ("--etcd", self.etcd.is_some(), process),
+            ("--kubernetes", self.kubernetes.is_some(), process),
+            ("--image", self.image.is_some(), ("docker or qemu", !is(ProviderName::Process))),
+            ("--isolated", self.isolated, ("docker", is(ProviderName::Docker))),
+            ("--no-kubernetes", self.no_kubernetes, qemu),
+            ("--memory", self.memory.is_some(), qemu),
+        ];
+        let wrong = options.into_iter().find(|(_, is_given, (_, applies))| *is_given && !applies);
+        wrong.map_or(Ok(()), |(option, _, (provider, _))| {
+            Err(LocalError::OtherProvider { option, provider })
+        })
     }
 
-    /// Writes the configuration, the record and the context. Starts no node.
-    fn write(&self, store: &ContextStore) -> Result<LocalCluster, LocalError> {
+    /// Returns the directory for the cluster. Fails if it or the name is in use.
+    fn unused_directory(&self, store: &ContextStore) -> Result<PathBuf, LocalError> {
         let name = self.name.as_str();
         let directory = match self.dir.clone() {
             Some(dir) => absolute(dir)?,
@@ -150,19 +184,48 @@ impl Create {
         if directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(LocalError::DirectoryNotEmpty(directory));
         }
-        let context = store.unused_directory(name)?;
+        Ok(directory)
+    }
+
+    /// Finds the image and the firmware. Fails with all that the host lacks.
+    fn find_vm_sources(&self, directory: &Path) -> Result<VmSources, CommandFailure> {
+        let firmware = QemuRecord::check_new(directory).map_err(LocalError::from)?;
+        let image =
+            self.image.as_ref().map_or_else(|| find_image("raw"), |file| Ok(file.into()))?;
+        if !image.is_file() {
+            return Err(LocalError::NoImage(image).into());
+        }
+        if !has_kvm() {
+            print_notice(
+                "KVM cannot be used, so QEMU emulates the machines; each boot takes minutes",
+            );
+        }
+        Ok(VmSources { image, firmware })
+    }
+
+    /// Writes the configuration, the record and the context. Starts no node. Also returns `node.yaml`.
+    fn write(
+        &self,
+        store: &ContextStore,
+        directory: PathBuf,
+    ) -> Result<(LocalCluster, Zeroizing<String>), LocalError> {
+        let context = store.unused_directory(self.name.as_str())?;
         let (record, plan) = match self.provider {
             ProviderName::Process => self.plan_processes(store, &directory)?,
             ProviderName::Docker => self.plan_containers(store)?,
+            ProviderName::Qemu => self.plan_vms(store, &directory)?,
         };
         let (endpoints, node_directories) = match record.provider() {
-            Provider::Process => (plan.template.static_peers.clone(), record.nodes.as_slice()),
+            Provider::Process | Provider::Qemu(_) => {
+                (plan.template.static_peers.clone(), record.nodes.as_slice())
+            }
             Provider::Docker(_) => {
                 (record.published().into_iter().map(|(endpoint, _)| endpoint).collect(), &[][..])
             }
         };
+        let node_file = plan.document().map_err(InitError::Config)?;
         let mut all = vec![
-            (directory.join("node.yaml"), plan.document().map_err(InitError::Config)?),
+            (directory.join("node.yaml"), node_file.clone()),
             (ClusterRecord::path(&directory), record.compose(&directory)?.into()),
         ];
         all.extend(plan.context(&context, &endpoints, Some(directory.clone()))?);
@@ -176,7 +239,7 @@ impl Create {
         let borrowed: Vec<_> =
             all.iter().map(|(path, text)| (path.clone(), text.as_bytes())).collect();
         files::create_all(&borrowed)?;
-        Ok(LocalCluster::new(directory, record))
+        Ok((LocalCluster::new(directory, record), node_file))
     }
 
     fn plan_processes(
@@ -188,12 +251,12 @@ impl Create {
         let programs = NodePrograms::find()?;
         let etcd = self.etcd.clone().map(absolute).transpose()?;
         let machines = self.kubernetes.clone().map(absolute).transpose()?;
-        let machines = machines.map(|programs| LocalMachinesRecord { programs, bridge: None });
+        let machines =
+            machines.map(|programs| LocalMachinesRecord { programs, bridge: Bridge::default() });
         let block = if let Some(machines) = &machines {
             let needed = [Some(programs.musterd()), etcd.as_deref()];
             machines.check_host(directory, &needed.into_iter().flatten().collect::<Vec<_>>())?;
-            // A cluster that is stopped has no route.
-            find_block(routes()?, find::records(store)?.into_iter().map(|record| record.block))?
+            find_bridge_block(store)?
         } else {
             AddressBlock::find_loopback(control_planes, workers, rand::random)?
         };
@@ -231,6 +294,43 @@ impl Create {
         let plan = plan_cluster(&record, self.control_planes, Some(BUNDLED));
         Ok((record, plan))
     }
+
+    fn plan_vms(
+        &self,
+        store: &ContextStore,
+        directory: &Path,
+    ) -> Result<(ClusterRecord, NewCluster), LocalError> {
+        let block = find_bridge_block(store)?;
+        let nodes = plan_nodes(block, self.control_planes, self.workers);
+        let qemu = QemuRecord::new(!self.no_kubernetes, self.memory);
+        let record = ClusterRecord::new(self.name.as_str(), block, nodes, None).in_qemu(qemu);
+        let plan = plan_vm_cluster(&record, self.control_planes, directory);
+        Ok((record, plan))
+    }
+}
+
+impl VmSources {
+    /// Gives each node its disk and its firmware.
+    fn write_vms(&self, cluster: &LocalCluster, node_file: &str) -> Result<(), CommandFailure> {
+        for vm in cluster.record.nodes.iter().map(|node| node.vm(&cluster.directory)) {
+            files::create_private_directory(&vm.directory)?;
+            write_disk(&self.image, &vm.disk(), node_file)?;
+            vm.complete(&self.firmware)?;
+        }
+        Ok(())
+    }
+}
+
+fn find_bridge_block(store: &ContextStore) -> Result<AddressBlock, LocalError> {
+    // A cluster that is stopped has no route.
+    Ok(find_block(routes()?, find::records(store)?.into_iter().map(|record| record.block))?)
+}
+
+fn plan_vm_cluster(record: &ClusterRecord, control_planes: u8, directory: &Path) -> NewCluster {
+    let kubernetes = record.has_kubernetes();
+    let mut plan = plan_cluster(record, control_planes, kubernetes.then_some(BUNDLED));
+    plan.patches = record.nodes.iter().map(|node| node.vm(directory).patch(kubernetes)).collect();
+    plan
 }
 
 fn absolute(path: PathBuf) -> Result<PathBuf, FileError> {
@@ -298,5 +398,34 @@ impl Render for Created {
              cluster destroy {name}",
             directory.display(),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_config::ConfigDocument;
+
+    use super::*;
+
+    #[test]
+    fn each_virtual_machine_finds_its_name_role_and_address_by_its_mac_address() {
+        let block = find_block(Vec::new(), std::iter::empty()).unwrap();
+        for kubernetes in [false, true] {
+            let record = ClusterRecord::new("demo", block, plan_nodes(block, 7, 100), None);
+            let record = record.in_qemu(QemuRecord::new(kubernetes, None));
+            let text = plan_vm_cluster(&record, 7, Path::new("/c")).document().unwrap();
+            let document = ConfigDocument::parse(&text, &|_| Ok(())).unwrap();
+            for node in &record.nodes {
+                let mac = node.vm(Path::new("/c")).mac();
+                let own = document.clone().on_machine(std::slice::from_ref(&mac));
+                assert_eq!(own.hostname().as_ref(), Some(&node.name));
+                let config = own.effective(&node.name).unwrap();
+                assert_eq!((config.role, config.kubernetes.is_some()), (node.role, kubernetes));
+                let interfaces = &config.host.values()["machine.network.interfaces"];
+                assert!(interfaces.contains(&format!("[{}/24]", node.address)), "{interfaces}");
+                assert!(interfaces.contains(&mac), "{interfaces}");
+                assert_eq!(interfaces.contains("0.0.0.0/0"), kubernetes, "{interfaces}");
+            }
+        }
     }
 }

@@ -36,6 +36,11 @@ pub(crate) enum LocalError {
     Kubeconfig(#[from] KubeconfigError),
     #[error("{option} is only for --provider {provider}")]
     OtherProvider { option: &'static str, provider: &'static str },
+    #[error(
+        "{} is no file\ntry: --image with the raw image of Muster OS, which deploy/os/build.sh builds",
+        .0.display()
+    )]
+    NoImage(PathBuf),
     #[error("there is no local cluster {name}{}", known(others))]
     Unknown { name: String, others: Vec<String> },
     #[error(
@@ -126,6 +131,7 @@ impl CommandError for LocalError {
             | Self::Exists { .. }
             | Self::DirectoryNotEmpty(_)
             | Self::NoHome
+            | Self::NoImage(_)
             | Self::NotLocal(_)
             | Self::NotChosen { .. } => ExitCode::Failed,
         }

@@ -1,4 +1,4 @@
-//! `cluster`: clusters of processes or containers on this machine.
+//! `cluster`: clusters of processes, containers or virtual machines on this machine.
 
 mod create;
 mod destroy;
@@ -19,11 +19,12 @@ use super::failure::CommandFailure;
 use crate::context::ContextStore;
 use crate::output::Printer;
 
-/// Run a whole cluster on this machine, as processes or in Docker
+/// Run a whole cluster on this machine, as processes, in Docker or in QEMU
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     #[command(after_help = "Examples:\n  \
         musterctl cluster create --provider docker --image muster-node.tar    then: kubectl get nodes\n  \
+        musterctl cluster create --provider qemu --image muster-os-amd64.raw    as root; boots Muster OS\n  \
         musterctl cluster create --control-planes 3 --workers 2\n  \
         musterctl cluster create --kubernetes /opt/kubernetes    as root; then: musterctl kubeconfig")]
     Create(create::Create),

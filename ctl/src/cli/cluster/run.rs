@@ -14,24 +14,38 @@ use crate::cli::health::HealthView;
 use crate::client::CallIdempotency::Idempotent;
 use crate::client::{ApiClient, CallError};
 use crate::context::ContextStore;
-use crate::local::{ClusterRecord, LocalCluster, LocalClusterNode};
+use crate::local::{ClusterRecord, LocalCluster, LocalClusterNode, Provider, has_kvm};
 use crate::output::ProgressDisplay;
 use crate::signals::TerminationSignals;
 
-/// Default time limit for the cluster to become healthy; `--timeout` overrides it.
-const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
+/// The times of a start.
+struct Pace {
+    /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
+    limit: Duration,
+    /// Timeout of one health check. Short, so that a node that exited is noticed soon.
+    call: Duration,
+    /// Interval between two health checks.
+    interval: Duration,
+}
 
-/// The same with Kubernetes, whose nodes take minutes on few processors.
-const KUBERNETES_TIMEOUT: Duration = Duration::from_mins(10);
-
-/// Timeout of one health check. Short, so that a node that exited is noticed soon.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Interval between two health checks.
-const CHECK_INTERVAL: Duration = Duration::from_millis(300);
-
-/// The same with Kubernetes, whose start needs the CPU.
-const KUBERNETES_INTERVAL: Duration = Duration::from_secs(1);
+impl Pace {
+    /// A boot and the start of Kubernetes take minutes on few processors, and checks must leave them the CPU.
+    fn of(record: &ClusterRecord) -> Self {
+        let is_vm = matches!(record.provider(), Provider::Qemu(_));
+        let (minutes, seconds, milliseconds) = if is_vm && !has_kvm() {
+            (40, 30, 3000)
+        } else if is_vm || record.has_kubernetes() {
+            (10, 3, 1000)
+        } else {
+            (3, 3, 300)
+        };
+        Self {
+            limit: Duration::from_mins(minutes),
+            call: Duration::from_secs(seconds),
+            interval: Duration::from_millis(milliseconds),
+        }
+    }
+}
 
 /// Time after which a step's line shows its reason.
 const SLOW_STEP: Duration = Duration::from_secs(30);
@@ -47,7 +61,7 @@ const STARTING: &str = "starting";
 
 /// Returns the time limit for a cluster to become healthy.
 pub(super) fn healthy_timeout(given: Option<Duration>, record: &ClusterRecord) -> Duration {
-    given.unwrap_or(if record.has_kubernetes() { KUBERNETES_TIMEOUT } else { HEALTHY_TIMEOUT })
+    given.unwrap_or_else(|| Pace::of(record).limit)
 }
 
 /// Starts the nodes that do not run, and waits until the cluster is healthy or a signal arrives. `started` gets the
@@ -139,9 +153,9 @@ async fn wait(
 ) -> Result<(), String> {
     let record = &cluster.record;
     let context = store.open(Some(&record.name)).map_err(|e| chain(&e))?;
-    let mut api = ApiClient::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
-    let mut ticks =
-        interval(if record.has_kubernetes() { KUBERNETES_INTERVAL } else { CHECK_INTERVAL });
+    let pace = Pace::of(record);
+    let mut api = ApiClient::new(context, Vec::new(), Vec::new(), pace.call);
+    let mut ticks = interval(pace.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut unanswered_since, mut answered) = (None, Instant::now());
     loop {
@@ -157,7 +171,8 @@ async fn wait(
         };
         if let Some(node) = record.nodes.iter().find(|node| Some(&node.name) == failed) {
             let said = cluster.last_log_line(node).map(|line| format!(": {line}"));
-            return Err(format!("{}: musterd exited{}", node.name, said.unwrap_or_default()));
+            let (name, program) = (&node.name, cluster.program());
+            return Err(format!("{name}: {program} exited{}", said.unwrap_or_default()));
         }
         let problems = match check_cluster(&mut api, record, &exited).await {
             Ok(problems) => {

@@ -74,7 +74,9 @@ enum NodePlace {
 impl NodePlace {
     fn of(cluster: &LocalCluster, node: &LocalClusterNode) -> Self {
         match cluster.record.provider() {
-            Provider::Process => Self::Process { log: node.log(&cluster.directory) },
+            Provider::Process | Provider::Qemu(_) => {
+                Self::Process { log: cluster.record.log(&cluster.directory, node.name.as_str()) }
+            }
             Provider::Docker(docker) => {
                 let ports = docker.ports.get(&node.name);
                 Self::Container {
