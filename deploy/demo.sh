@@ -9,17 +9,19 @@
 # --upgrade, before --check or alone, also upgrades the cluster under load, first with a release that does not start.
 # --kubernetes, likewise, runs Kubernetes on four machines in namespaces instead, and opens a shell. It needs root.
 # --docker, likewise, runs Kubernetes in four containers, and adds it to your kubeconfig.
+# --os, likewise, boots Muster OS in QEMU, upgrades it, and falls back from a broken image. It needs root.
 #
 # MUSTER_BIN=DIR takes musterd and musterctl from DIR instead of building them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 name=demo
-check='' upgrade='' kubernetes='' docker=''
+check='' upgrade='' kubernetes='' docker='' os=''
 case "${1:-}" in
   --upgrade) upgrade=1 && shift ;;
   --kubernetes) kubernetes=1 && shift ;;
   --docker) docker=1 && shift ;;
+  --os) os=1 && shift ;;
 esac
 # Directory of the key for etcdctl, next to the cluster's directory.
 state=${XDG_STATE_HOME:-}
@@ -32,12 +34,12 @@ case "${1:-}" in
     rm -rf "$credentials"
     exec "${MUSTER_BIN:-target/debug}/musterctl" cluster destroy "$name"
     ;;
-  *) sed -n '2,13s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  *) sed -n '2,14s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 
-[[ $docker ]] || deploy/prerequisites.sh etcd-server etcd-client
+[[ $docker$os ]] || deploy/prerequisites.sh etcd-server etcd-client
 if [[ ${MUSTER_BIN:-} ]]; then
   bin=$(realpath -- "$MUSTER_BIN")
 else
@@ -45,12 +47,13 @@ else
     { echo "demo.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
   deploy/prerequisites.sh gcc libc6-dev
   say 'building (takes minutes the first time)'
-  cargo build --locked --quiet -p musterd -p musterctl -p muster-boot
+  cargo build --locked --quiet -p musterd -p musterctl -p muster-boot ${os:+-p muster-os}
   bin=$PWD/target/debug
 fi
 muster=$bin/musterctl
 
 [[ ! $docker ]] || exec deploy/docker/demo.sh "$bin" "$@"
+[[ ! $os ]] || exec deploy/os/demo.sh "$bin" "$@"
 if [[ $kubernetes ]]; then
   deploy/kubernetes/prepare.sh
   as_root=()

@@ -36,6 +36,7 @@ script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory d
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
 script install serial 'binaries kubernetes' 'the packages, and the install page in containers and a VM' tests/install.sh
 script demo-docker serial 'binaries' 'the demo with Kubernetes in Docker' 'deploy/demo.sh --docker --check'
+script demo-os serial 'binaries' 'the demo of Muster OS in QEMU: boot, upgrade, fallback' 'deploy/demo.sh --os --check'
 script docker serial 'binaries' 'local clusters in Docker: bad input, interruptions, network' tests/docker.sh
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
 tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, one node at a time, no lost write, upgrades' \

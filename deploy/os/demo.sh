@@ -1,0 +1,94 @@
+#!/usr/bin/env bash
+# `deploy/demo.sh --os`. It builds the images, and then runs itself with --run. Both need root.
+#
+#   demo.sh [--run] BIN [--check]
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+run=''
+[[ $1 != --run ]] || { run=1 && shift; }
+bin=$1 check=${2:-} name=demo options=() images=$PWD/target/os-demo
+first=0.1.0+os.1 good=0.1.0+os.2 broken=0.1.0+os.3
+export PATH=$bin:$PATH
+# shellcheck source=deploy/show.sh
+. deploy/show.sh
+
+if [[ ! $run ]]; then
+  deploy/prerequisites.sh qemu-system-x86 ovmf iproute2
+  as_root=()
+  ((EUID == 0)) || as_root=(sudo -H)
+  options=(--drivers virtio --no-kubernetes --unsigned)
+  [[ -e /dev/kvm ]] || options+=(--emulation)
+  build() {
+    show "${as_root[@]}" env MUSTER_BIN="$bin" deploy/os/build.sh --out "$images/$1" --version "$1" "${options[@]}" "${@:2}"
+  }
+  build "$first" --formats raw
+  build "$good" --formats release
+  build "$broken" --formats release --kernel-args rdinit=/none
+  # The check has a network of its own.
+  exec "${as_root[@]}" ${check:+unshare --net} deploy/os/demo.sh --run "$bin" ${check:+"$check"}
+fi
+
+fail() {
+  echo "demo.sh: $*" >&2
+  exit 1
+}
+
+cleanup() {
+  status=$?
+  ((status == 0)) || tail -n 40 "$home"/cluster/*/console.log >&2 || true
+  [[ ! -e $home/cluster ]] || musterctl cluster destroy "$name" || exit
+  rm -rf "$home"
+  exit "$status"
+}
+
+# Waits until the node is healthy, and fails unless it runs this release.
+expect_release() {
+  show musterctl health --wait --timeout 15m
+  show musterctl version
+  [[ $(musterctl version) == *"release $1"* ]] || fail "the node does not run $1"
+}
+
+# The only control-plane node cannot reboot without an outage.
+upgrade() {
+  show musterctl upgrade --image "$images/$1/muster-os-amd64.release" --sign --allow-outage --settle 5s --deadline 15m
+}
+
+if [[ $check ]]; then
+  # Not in /tmp, which may be in memory.
+  home=$(mktemp -d /var/tmp/muster-demo.XXXXXX) name=demo-check
+  export MUSTER_CONFIG=$home/config
+  options=(--dir "$home/cluster")
+  trap cleanup EXIT
+fi
+
+show musterctl cluster create --provider qemu --image "$images/$first/muster-os-amd64.raw" --name "$name" \
+  --control-planes 1 --workers 0 --no-kubernetes "${options[@]}"
+show musterctl cluster show "$name"
+console=$(musterctl cluster show "$name" -o json | sed -n 's/.*"log": *"\([^"]*\)".*/\1/p')
+expect_release "$first"
+
+printf '\nAn upgrade writes the other slot, and reboots into it.\n'
+upgrade "$good"
+expect_release "$good"
+
+printf '\nThe kernel of the next image panics. The machine returns to the slot before by itself.\n'
+if upgrade "$broken"; then fail 'a broken image was accepted'; fi
+show grep -a -m 1 'Kernel panic' "$console" || fail 'the broken image was never booted'
+expect_release "$good"
+show musterctl rollout abort
+
+if [[ $check ]]; then
+  show musterctl cluster destroy "$name"
+  [[ ! -e $home/cluster && $(ip -brief link) != *muster-* ]] || fail 'the cluster has left files or its network'
+  echo 'demo.sh: all checks passed'
+  exit
+fi
+cat <<TEXT
+
+The cluster is running. In a shell of 'sudo -i', try
+  export PATH=$bin:\$PATH
+  tail -f $console
+  musterctl reboot cp-1 --allow-outage --watch
+  musterctl cluster stop            presses the power button; 'musterctl cluster start' boots it again
+  musterctl cluster destroy         removes the cluster
+TEXT
