@@ -92,7 +92,7 @@ fn an_unknown_subject_is_refused() {
 
 #[test]
 fn the_usage_has_counters_that_grow() {
-    let (before, now) = (crate::usage().unwrap(), crate::usage().unwrap());
+    let (before, now) = (usage().unwrap(), usage().unwrap());
     assert!(0 < before.busy_ticks && before.busy_ticks <= now.busy_ticks, "{before:?} {now:?}");
     assert!(now.busy_ticks <= now.total_ticks && now.memory_available > 0, "{now:?}");
 }
