@@ -342,7 +342,9 @@ impl Render for InitView {
             "Wrote the cluster {} to {directory}: node.yaml holds the token, keep the .key files \
              private.\n\nNext:\n  1. copy {config}, unchanged, to every machine ({nodes}, and \
              workers,\n     whose names begin with worker-)\n  2. on each, `musterd install --config node.yaml`, in any order{limit}{reach}\n  \
-             {}. musterctl health --wait{kubernetes}",
+             {}. musterctl health --wait{kubernetes}\n\n\
+             With Muster OS, instead of steps 1 and 2: `musterctl os image --config {config} -o FILE.iso`,\n\
+             and boot the machines from it.",
             self.cluster_name,
             if reach.is_empty() { 3 } else { 4 },
         )

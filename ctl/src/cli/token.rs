@@ -291,7 +291,8 @@ impl Render for WorkerConfigWritten {
         let until = self.details.expires.as_deref().unwrap_or("it is revoked");
         format!(
             "Wrote {}. Its token {} is valid until {until}.\n\
-             Next: copy it to the worker, and run `musterd install --config FILE` there.",
+             Next: copy it to the worker, and run `musterd install --config FILE` there.\n\
+             With Muster OS: `musterctl apply-config --nodes ADDRESS --file FILE`.",
             self.file.display(),
             self.details.id
         )

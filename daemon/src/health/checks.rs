@@ -173,7 +173,8 @@ pub(super) fn copied_identities(
         findings.entry(id).or_insert_with(|| {
             format!(
                 "two machines have the identity of {}: {}; on the copy, stop musterd, move the state \
-                 directory away and start musterd again",
+                 directory away and start musterd again \
+                 (Muster OS: install it again from a medium)",
                 state.name_or_id(&id),
                 copied.addresses.join(" and ")
             )
@@ -196,7 +197,8 @@ pub(super) fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusRepl
             format!(
                 "{met}, {} to cluster {}, both founded with one token; keep one \
                  cluster: on each machine of the other, stop musterd, move the state directory away and \
-                 start musterd again",
+                 start musterd again \
+                 (Muster OS: install it again from a medium)",
                 node.name,
                 state.birth().map(|birth| birth.cluster_id.short()).unwrap_or_default(),
             )

@@ -297,7 +297,8 @@ impl SpecSource {
             secondary_address(&self.file.network, own, &[])?;
         }
         let key = self.file.encryption_key.as_ref().ok_or(
-            "node.yaml has no cluster.secretboxEncryptionSecret; make one with `head -c 32 /dev/urandom | base64`",
+            "node.yaml has no cluster.secretboxEncryptionSecret; make one with `head -c 32 /dev/urandom | base64` \
+             (Muster OS: `musterctl os config` replaces the file)",
         )?;
         let encryption_key = key.expose().parse().map_err(|error| chain(&error))?;
         let parameters =
@@ -353,7 +354,8 @@ fn check_pod_subnets(network: &ClusterNetwork, nodes: usize) -> Result<(), Strin
         if parts < nodes {
             return Err(format!(
                 "each of {nodes} nodes needs a /{of_node} of the pod subnet {subnet}, which has {parts}; \
-                 set a larger cluster.network.podSubnet in node.yaml"
+                 set a larger cluster.network.podSubnet in node.yaml \
+                 (Muster OS: `musterctl os config` replaces the file)"
             ));
         }
     }

@@ -395,7 +395,8 @@ fn clock_problem(own: UnixMillis, of_member: UnixMillis) -> String {
     let side = if own < of_member { "behind" } else { "ahead of" };
     format!(
         "the right time: this machine's clock is {hours} h {side} that of a control-plane node; set it \
-         with `date` or NTP"
+         with `date` or NTP \
+         (Muster OS: machine.time.servers, or the firmware's clock)"
     )
 }
 

@@ -27,7 +27,8 @@ pub enum FatalError {
     StateUnavailable { path: PathBuf, problem: String },
     #[error(
         "this node was removed from the cluster; to join as a new node, move {} away and start musterd\n\
-         if it ran Kubernetes, pods may still run; reboot the machine to end them",
+         if it ran Kubernetes, pods may still run; reboot the machine to end them\n\
+         on Muster OS, `musterctl os wipe` and then `musterctl apply-config` do both",
         .0.display()
     )]
     Removed(PathBuf),

@@ -30,7 +30,8 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// etcd compares only terms and indices, so it takes entries of either history.
 const ETCD_MAY_BE_MIXED: &str = "\nits etcd may have been running; musterd cannot always keep it apart from the others\n\
     so etcd on any node may have a mix of both histories\n\
-    whichever nodes continue, only an earlier snapshot of etcd is certainly free of that: see `--restore-etcd` in `musterd --help`";
+    whichever nodes continue, only an earlier snapshot of etcd is certainly free of that: see `--restore-etcd` in `musterd --help` \
+    (Muster OS: `musterctl etcd restore`)";
 
 /// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
 /// decrease. So an entry at or before the applied one, of a later leader, excludes the applied one. So does any

@@ -68,7 +68,8 @@ impl StateDir {
         format!(
             "to continue with its data instead, power the restored nodes off or give them their newer disks back\n\
              then run `rm {}` and start musterd, on every node with that file\n\
-             if the restored nodes stay off, there is no majority until `musterctl recover`",
+             if the restored nodes stay off, there is no majority until `musterctl recover`\n\
+             on Muster OS, boot another Linux to copy or delete files: they are on the partition muster-var",
             path.join(NEWER_DATA).display()
         )
     }

@@ -12,7 +12,8 @@ use crate::codec::RecordDecodeError;
 
 /// Advice for a node whose files cannot be trusted any more (docs/guide/troubleshooting.md).
 pub const REINITIALISE: &str = "this node must be re-initialised: remove it from its cluster \
-    (`musterctl node remove NAME`), move its state directory away and start it again";
+    (`musterctl node remove NAME`), move its state directory away and start it again \
+    (Muster OS: `musterctl os wipe`, then `apply-config`)";
 
 /// A failed read or write of the store. None of these is transient: Raft must stop.
 #[derive(Debug, thiserror::Error)]

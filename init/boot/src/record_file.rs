@@ -18,7 +18,10 @@ const CHECKSUM_SUFFIX: &[u8] = b"\",";
 pub enum ParseError {
     #[error("it was {0}")]
     Newer(NewerFormat),
-    #[error("{0}; remove the file to continue with the installed musterd")]
+    #[error(
+        "{0}; remove the file to continue with the installed musterd \
+         (Muster OS: `musterctl reset` the node)"
+    )]
     Damaged(String),
 }
 

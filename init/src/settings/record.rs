@@ -44,7 +44,11 @@ pub enum RecordReadError {
     Read { path: PathBuf, source: io::Error },
     #[error("{} was {newer}", path.display())]
     Newer { path: PathBuf, newer: NewerFormat },
-    #[error("{} is malformed; remove it to keep this machine's settings as they are now", path.display())]
+    #[error(
+        "{} is malformed; remove it to keep this machine's settings as they are now \
+         (Muster OS: `musterctl reset` the node)",
+        path.display()
+    )]
     Malformed { path: PathBuf, source: serde_json::Error },
 }
 

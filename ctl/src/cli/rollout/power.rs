@@ -99,14 +99,16 @@ impl PowerCommand {
         let names = names.join(", ");
         if matches!(kind, Kind::Reset(Reset { powers_off: false })) {
             print_notice(
-                "After a reset, a node joins again only if the token in its node.yaml is still valid; see `musterctl token list`.",
+                "After a reset, a node joins again only if the token in its node.yaml is still valid; see `musterctl token list`. \
+                 On Muster OS it waits for `musterctl apply-config`.",
             );
         }
         confirm(
             is_confirmed || start.dry_run,
             &format!("a reset deletes the data of {names}"),
             &format!(
-                "Remove {names} from the cluster, and delete its state and the data of its pods? node.yaml stays."
+                "Remove {names} from the cluster, and delete its state and the data of its pods? node.yaml stays. \
+                 Muster OS erases that too, and every volume on its system disk."
             ),
         )?;
         start.drain_policy = drain_policy;

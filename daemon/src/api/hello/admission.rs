@@ -138,7 +138,8 @@ fn command(
 fn lost_membership(name: &NodeName) -> String {
     format!(
         "this node is the voter {name}, but its disk has no membership (an old disk image?); run \
-         `musterctl node remove {name}`, wipe its state directory and let it join as a new node"
+         `musterctl node remove {name}`, wipe its state directory and let it join as a new node \
+         (Muster OS: `musterctl os wipe`, then `apply-config`)"
     )
 }
 

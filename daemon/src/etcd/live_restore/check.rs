@@ -14,7 +14,8 @@ pub(crate) enum UnfitBackup {
     Foreign,
     #[error(
         "the backup cannot be used: {0}; take one from after the last `pki rotate secrets`, or bootstrap a new \
-         cluster with its key as cluster.secretboxEncryptionSecret and `musterd --restore-etcd`"
+         cluster with its key as cluster.secretboxEncryptionSecret and `musterd --restore-etcd` \
+         (Muster OS: `musterctl etcd restore --allow-foreign` in the new cluster)"
     )]
     Secrets(MissingSecretsKey),
     #[error(

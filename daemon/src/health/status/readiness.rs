@@ -56,7 +56,8 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
     if node.stage == NodeLifecycleStage::Removed {
         return Some(
             "nothing: it was removed from the cluster; to let this machine join as a new node, \
-             stop musterd, move its state directory away and start it again"
+             stop musterd, move its state directory away and start it again \
+             (Muster OS: `musterctl os wipe`, then `apply-config`)"
                 .to_owned(),
         );
     }

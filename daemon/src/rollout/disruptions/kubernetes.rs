@@ -102,7 +102,8 @@ fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, b
     let unknown = |why: String| {
         format!(
             "cannot find the last release with Kubernetes: {why}; if the file is damaged, install the \
-             cluster's version of Kubernetes on this machine, then remove the file"
+             cluster's version of Kubernetes on this machine, then remove the file \
+             (Muster OS: `musterctl reset` the node)"
         )
     };
     let path = state_dir.join(KEPT);

@@ -143,7 +143,8 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     if !clock::now_millis().is_plausible() && (membership.is_some() || args.check) {
         return Err(StartupBlocker::Awaited(
             "the right time: this machine's clock shows a date before this version was built, so no \
-             certificate would be valid; set it with `date` or NTP"
+             certificate would be valid; set it with `date` or NTP \
+             (Muster OS: machine.time.servers, or the firmware's clock)"
                 .to_owned(),
         ));
     }

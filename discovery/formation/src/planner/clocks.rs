@@ -17,7 +17,8 @@ impl FormationPlanner {
         self.clock.filter(|clock| !clock.is_plausible()).map(|_| {
             format!(
                 "the right time: the clock of {own} shows a date before this version was built; set it \
-                 with `date` or NTP"
+                 with `date` or NTP \
+                 (Muster OS: machine.time.servers, or the firmware's clock)"
             )
         })
     }
@@ -50,7 +51,8 @@ impl FormationPlanner {
             if is_behind { (earliest, "behind", latest) } else { (latest, "ahead of", earliest) };
         Some(format!(
             "the right time on {wrong}: its clock is {} {side} that of {other}, and certificates allow {}; \
-             set it with `date` or NTP",
+             set it with `date` or NTP \
+             (Muster OS: machine.time.servers, or the firmware's clock)",
             in_words(difference),
             in_words(BACKDATE)
         ))

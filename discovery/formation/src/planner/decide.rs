@@ -76,7 +76,8 @@ impl FormationPlanner {
     fn join_only(&self) -> Option<String> {
         let reason = match self.own.join_only? {
             JoinOnlyReason::Reset => {
-                "this node was reset; to found a new one, delete `join-only` in its state directory, and restart it"
+                "this node was reset; to found a new one, delete `join-only` in its state directory, and restart it \
+                 (Muster OS: `musterctl os wipe`, then `apply-config`)"
             }
             JoinOnlyReason::CreatedToken => {
                 "a token of `musterctl token create` founds none; machine.discovery.static or .dns must name a member"

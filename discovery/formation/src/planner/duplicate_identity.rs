@@ -55,7 +55,8 @@ impl FormationPlanner {
             found.filter(|found| now.saturating_duration_since(found.seen) < DUPLICATE_TTL)?;
         Some(format!(
             "{} to have an identity each: the disk of one is a copy of the other's, with its \
-             identity.key; wipe the state directory of the copy",
+             identity.key; wipe the state directory of the copy \
+             (Muster OS: `musterctl os wipe`, then `apply-config`)",
             found.machines
         ))
     }

@@ -171,7 +171,8 @@ impl FormationPlanner {
         Some(match &seen.sign {
             Sign::Member(cluster, member) => format!(
                 "cluster {} to answer again, which {member} belongs to; if it no longer exists, \
-                 restart musterd on this machine",
+                 restart musterd on this machine \
+                 (Muster OS: `musterctl os reboot`)",
                 cluster.short()
             ),
             Sign::TokenRefused(why) => format!("a valid token: {why}"),

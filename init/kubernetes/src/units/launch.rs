@@ -232,7 +232,8 @@ fn read_version_file(path: &Path) -> Result<Option<ProgramVersion>, String> {
         Ok(bytes) => Ok(parse_version_file(&String::from_utf8_lossy(&bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!(
-            "cannot read the last version from {}: {error}; remove the file if it is damaged",
+            "cannot read the last version from {}: {error}; remove the file if it is damaged \
+             (Muster OS: with `musterctl debug`, below /host)",
             path.display()
         )),
     }

@@ -27,7 +27,8 @@ pub enum StartCheckError {
     )]
     DataLost { path: PathBuf },
     #[error(
-        "{} holds etcd data without a start record: move it away or restore the record",
+        "{} holds etcd data without a start record: move it away or restore the record \
+         (Muster OS: `musterctl reset` the node)",
         path.display()
     )]
     Unmanaged { path: PathBuf },
