@@ -55,6 +55,7 @@ mod watch;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::net::Ipv4Addr;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
@@ -98,7 +99,7 @@ use self::status::Status;
 use self::token::TokenCommand;
 use self::upgrade::{Upgrade, UpgradeKubernetes};
 use self::version::Version;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError, NodeArgument};
 use crate::context::{ClusterContext, ContextError, ContextStore};
 use crate::output::{OutputFormat, Printer};
 
@@ -348,6 +349,10 @@ pub(crate) fn run(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
 async fn run_command(cli: Cli, out: &mut dyn Write) -> Result<(), CommandFailure> {
     let Cli { mut global, command } = cli;
     let command = command.resolve();
+    if command.is_the_same_on_any_node() {
+        // Talos's guides name a cluster in Docker by the address of its published ports.
+        global.nodes.retain(|node| *node != NodeArgument::Address(Ipv4Addr::LOCALHOST.into()));
+    }
     if !global.nodes.is_empty() && command.is_the_same_on_any_node() {
         // The command itself reports, or waits for, a cluster that does not answer.
         let mut api = api(&global)?;

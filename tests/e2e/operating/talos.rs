@@ -25,8 +25,8 @@ const FILES: [(&str, &str); 5] = [
 /// Lines that need what this cluster lacks, with the words of the refusal. Other tests run them where it exists.
 const REFUSED: [(&str, &str); 8] = [
     ("kubeconfig", "Kubernetes"),
-    ("image list", "Kubernetes"),
-    ("debug worker-1", "Kubernetes"),
+    ("image list", "no containerd"),
+    ("debug worker-1", "no containerd"),
     ("upgrade-k8s", "Kubernetes"),
     ("upgrade --image", "muster.release"),
     ("reboot", "driver"),
@@ -123,6 +123,7 @@ fn every_line_of_the_page_for_users_of_talos_runs() {
         let again = shell(&cluster, again)?;
         ensure!(again.err.starts_with("Nothing to do"), "{again:?}");
         ensure!(!cluster.run("members")?.success()?.contains("cp-3"), "cp-3 is still a member");
+        cluster.run("etcd members -n 127.0.0.1")?.success()?;
         cluster.run("health -n cp-9")?.failure(1).map(drop)
     });
 }
@@ -145,9 +146,12 @@ fn no_change_of_the_configuration_surprises() {
 
         let staged = "musterctl patch mc -m staged -p 'machine: {nodeLabels: {a: b}}'";
         ensure!(shell(&cluster, staged)?.failure(1)?.contains("cannot be staged"));
+        let reboot = "musterctl patch mc -n worker-1 -m reboot -p 'machine: {nodeLabels: {a: b}}'";
+        let reboot = shell(&cluster, reboot)?.failure(1)?;
+        ensure!(reboot.contains("Every node has applied") && reboot.contains("driver"), "{reboot}");
         write(&cluster, "bad.yaml", "machine: {sysctls: {net.ipv4.none: 1}}")?;
         let warned = shell(&cluster, "musterctl config apply -f bad.yaml")?.success()?;
-        ensure!(warned.contains("! worker-1: machine.sysctls.net.ipv4.none"), "{warned}");
+        ensure!(warned.contains("! worker-1: net/ipv4/none"), "{warned}");
         let failed = shell(&cluster, "musterctl config apply -f bad.yaml --wait")?.failure(1)?;
         ensure!(failed.contains("not every node could apply it"), "{failed}");
 

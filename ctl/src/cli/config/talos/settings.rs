@@ -190,13 +190,13 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
         _ if is_in_node_file => {
             "it is set in node.yaml, before the node starts; see `musterctl config import`"
         }
-        Some(why) => why,
-        None if !node.pairs().is_empty() => {
+        _ if !node.pairs().is_empty() => {
             for (key, child) in node.pairs() {
                 explain(child, &child_path(path, key), findings);
             }
             return;
         }
+        Some(why) => why,
         None if key == "image" => "Muster runs installed programs; see --kubernetes",
         None => "Muster has no such setting",
     };
