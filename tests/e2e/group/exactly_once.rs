@@ -82,10 +82,11 @@ fn apply_without_reply(
         address(leader)
     );
     nft(cluster, follower, &rules)?;
+    // A dry run would send the large packet before the proposal does.
     let reply = thread::scope(|scope| {
         let apply = scope.spawn(|| {
             cluster.run(&format!(
-                "config apply -e {endpoints} --timeout 60s -f {file} --message {round} -o json"
+                "config apply --no-preview -e {endpoints} --timeout 60s -f {file} --message {round} -o json"
             ))
         });
         eventually("the first change", || {
@@ -94,7 +95,7 @@ fn apply_without_reply(
             Ok(())
         })?;
         let patch = "machine: {nodeLabels: {later: kept}}";
-        cluster.ctl_at(leader, &["config", "patch", "-p", patch])?.success()?;
+        cluster.ctl_at(leader, &["config", "patch", "--no-preview", "-p", patch])?.success()?;
         fault(follower)?;
         apply.join().map_err(|_| anyhow!("the client panicked"))??.json()
     })?;

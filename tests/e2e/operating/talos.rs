@@ -152,6 +152,10 @@ fn no_change_of_the_configuration_surprises() {
         write(&cluster, "bad.yaml", "machine: {sysctls: {net.ipv4.none: 1}}")?;
         let warned = shell(&cluster, "musterctl config apply -f bad.yaml")?.success()?;
         ensure!(warned.contains("! worker-1: net/ipv4/none"), "{warned}");
+        write(&cluster, "bad.yaml", "machine: {sysctls: {net.ipv4.none: 2}}")?;
+        let silent =
+            shell(&cluster, "musterctl config apply -f bad.yaml --no-preview")?.success()?;
+        ensure!(silent.contains("1 -> 2") && !silent.contains('!'), "{silent}");
         let failed = shell(&cluster, "musterctl config apply -f bad.yaml --wait")?.failure(1)?;
         ensure!(failed.contains("not every node could apply it"), "{failed}");
 

@@ -72,6 +72,9 @@ pub(crate) struct Safety {
     /// Remove settings without a question on a terminal
     #[arg(long)]
     yes: bool,
+    /// Make no dry run first, which waits for nodes that are down; there is then no question and no warning
+    #[arg(long)]
+    no_preview: bool,
     /// Wait until every node has applied the version, at most for --timeout; fail if one cannot
     #[arg(long)]
     wait: bool,
@@ -200,7 +203,7 @@ pub(super) async fn review_and_apply(
     if options.mode == Mode::Reboot && !api.has_target_node() {
         return Err(ApplyError::NoNodeToReboot);
     }
-    if options.dry_run {
+    if options.dry_run || options.safety.no_preview && options.mode != Mode::Staged {
         return apply(api, files, options).await;
     }
     let dry_run = ApplyOptions { dry_run: true, ..options.clone() };

@@ -62,8 +62,11 @@ impl Machine {
             (SourceNode::new(&SourcePlace::default(), &json!({})), Vec::new());
         apply_layers(&mut root, layers, &mut findings);
         let kind = root.take("machine.type");
+        let place = kind
+            .as_ref()
+            .map_or(file.to_owned(), |kind| format!("{}:{}", kind.place.file, kind.place.line));
         let Some((role, kind)) = kind.and_then(|kind| Some((role_of(kind.text()?)?, kind))) else {
-            return Err(format!("{file}: machine.type must be controlplane or worker"));
+            return Err(format!("{place}: machine.type must be controlplane or worker"));
         };
         findings.push(Finding::new(&kind.place, CONVERTED, &role.to_string()));
         let [birth, local, shared, own] = Default::default();

@@ -6,6 +6,7 @@ use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::convert::Machine;
 use super::render::cluster_file;
+use crate::cli::config::talos::finding::Finding;
 use crate::cli::config::talos::layer::Layer;
 
 const SEED: &str = "machine:
@@ -132,7 +133,7 @@ cluster:
     let [single, separate] = [single, &separate.join("\n---\n")].map(|text| {
         let Machine { birth, local, shared, own, hosts, findings, .. } =
             convert("a", text).unwrap();
-        assert!(!findings.iter().any(|one| one.is_loss()), "{findings:?}");
+        assert!(!findings.iter().any(Finding::is_loss), "{findings:?}");
         (birth, local, shared, own, hosts)
     });
     assert_eq!(single, separate);
