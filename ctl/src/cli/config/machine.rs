@@ -46,17 +46,17 @@ pub(crate) struct PatchMachine {
 }
 
 /// A member that `--node` selects.
-pub(super) struct Target {
+pub(super) struct ConfiguredNode {
     pub(super) name: NodeName,
     role: Role,
     cluster: String,
 }
 
-pub(super) async fn targets(api: &mut ApiClient) -> Result<Vec<Target>, CallError> {
+pub(super) async fn targets(api: &mut ApiClient) -> Result<Vec<ConfiguredNode>, CallError> {
     let members = api.selected_members("find the nodes").await?;
     let target = |member: &Member| {
         let (name, role) = (member.name.parse().ok()?, NodeRole::role_of(member.role)?);
-        Some(Target { name, role, cluster: api.context().description.cluster_name.clone() })
+        Some(ConfiguredNode { name, role, cluster: api.context().description.cluster_name.clone() })
     };
     let targets: Option<_> = members.iter().map(target).collect();
     targets.ok_or_else(|| api.invalid_reply("a member has no name or no role"))
@@ -75,7 +75,7 @@ impl PatchMachine {
         }
         let targets = if api.has_target_node() { targets(api).await? } else { Vec::new() };
         let (before, options) = base(api, self.options).await?;
-        let mut change = Change::of(&before);
+        let mut change = DraftVersion::of(&before);
         change.patch(&targets, &layers.iter().collect::<Vec<_>>())?;
         change.reject_losses()?;
         change.send(api, &options, out).await
@@ -85,10 +85,10 @@ impl PatchMachine {
 /// Returns the files in which a node has the document of this file.
 pub(super) fn with_document(
     before: &ConfigFiles,
-    target: &Target,
+    target: &ConfiguredNode,
     path: &Path,
 ) -> Result<ConfigFiles, CommandFailure> {
-    let mut change = Change::of(before);
+    let mut change = DraftVersion::of(before);
     change.patch_node(target, &json!({}), &[&Layer::read(path)?.not_empty()?])?;
     change.reject_losses()?;
     change.finish()
@@ -103,7 +103,7 @@ pub(crate) async fn apply_to_members(
 ) -> Result<(), CommandFailure> {
     let targets = targets(api).await?;
     let (before, options) = base(api, options).await?;
-    let mut change = Change::of(&before);
+    let mut change = DraftVersion::of(&before);
     change.replace(&targets, &layers.iter().collect::<Vec<_>>())?;
     for line in lines(&change.findings, NOT_CONVERTED) {
         print_notice(&format!("not applied: {line}"));
@@ -117,7 +117,7 @@ fn lines(findings: &[Finding], result: &str) -> Vec<String> {
     found.into_iter().map(ToString::to_string).collect()
 }
 
-impl Target {
+impl ConfiguredNode {
     /// The fields of a document that no version of the configuration changes.
     fn identity(&self) -> [(&'static str, String); 3] {
         [
@@ -155,7 +155,7 @@ impl Target {
 }
 
 /// A new version in the making.
-struct Change<'a> {
+struct DraftVersion<'a> {
     before: &'a ConfigFiles,
     files: ConfigFiles,
     findings: Vec<Finding>,
@@ -163,13 +163,13 @@ struct Change<'a> {
     is_wider: bool,
 }
 
-impl<'a> Change<'a> {
+impl<'a> DraftVersion<'a> {
     fn of(before: &'a ConfigFiles) -> Self {
         Self { before, files: before.clone(), findings: Vec::new(), is_wider: false }
     }
 
     /// Patches the documents of these nodes; without any, the one of all nodes.
-    fn patch(&mut self, targets: &[Target], layers: &[&Layer]) -> Result<(), LayerError> {
+    fn patch(&mut self, targets: &[ConfiguredNode], layers: &[&Layer]) -> Result<(), LayerError> {
         if targets.is_empty() {
             let before = shared_document(self.before);
             let mut root = stored(&before);
@@ -186,7 +186,7 @@ impl<'a> Change<'a> {
     /// Makes `start` with the layers the document of a node.
     fn patch_node(
         &mut self,
-        target: &Target,
+        target: &ConfiguredNode,
         start: &Value,
         layers: &[&Layer],
     ) -> Result<(), LayerError> {
@@ -213,7 +213,7 @@ impl<'a> Change<'a> {
     }
 
     /// Replaces the patches of these nodes. The section `cluster` only gains values.
-    fn replace(&mut self, targets: &[Target], layers: &[&Layer]) -> Result<(), LayerError> {
+    fn replace(&mut self, targets: &[ConfiguredNode], layers: &[&Layer]) -> Result<(), LayerError> {
         let mut document = stored(&json!({}));
         apply_layers(&mut document, layers, &mut self.findings);
         reject_patches(&document)?;
@@ -230,7 +230,11 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    fn set_patch(&mut self, target: &Target, patch: Option<Value>) -> Result<(), LayerError> {
+    fn set_patch(
+        &mut self,
+        target: &ConfiguredNode,
+        patch: Option<Value>,
+    ) -> Result<(), LayerError> {
         let patch = patch.map(|patch| yaml(&patch));
         let files = set_node_patch(&self.files, &target.name, patch.as_deref())
             .map_err(|error| LayerError::Invalid(error.in_file("patch")))?;
@@ -297,8 +301,12 @@ mod tests {
     const SHARED: &str =
         "machine:\n  # Stays.\n  sysctls: {vm.a: 1}\n  files: [{path: /a, content: a}]\n";
 
-    fn target(name: &str) -> Target {
-        Target { name: name.parse().unwrap(), role: Role::Worker, cluster: "lab".to_owned() }
+    fn target(name: &str) -> ConfiguredNode {
+        ConfiguredNode {
+            name: name.parse().unwrap(),
+            role: Role::Worker,
+            cluster: "lab".to_owned(),
+        }
     }
 
     fn shared() -> ConfigFiles {
@@ -313,7 +321,7 @@ mod tests {
         text: &str,
     ) -> (ConfigFiles, Vec<String>) {
         let targets: Vec<_> = nodes.iter().map(|name| target(name)).collect();
-        let (layer, mut change) = (Layer::parse("f", text).unwrap(), Change::of(before));
+        let (layer, mut change) = (Layer::parse("f", text).unwrap(), DraftVersion::of(before));
         let done = match verb {
             "patch" => change.patch(&targets, &[&layer]),
             _ => change.replace(&targets, &[&layer]),
