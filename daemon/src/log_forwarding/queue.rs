@@ -89,6 +89,7 @@ mod tests {
         let oldest = queue.pop().await;
         assert_eq!(oldest.trim(), "3");
         queue.put_back(oldest);
-        assert_eq!((queue.lock().bytes, queue.pop().await.trim()), (MAX_QUEUED_BYTES, "3"));
+        assert_eq!(queue.lock().bytes, MAX_QUEUED_BYTES);
+        assert_eq!(queue.pop().await.trim(), "3");
     }
 }

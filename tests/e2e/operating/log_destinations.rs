@@ -57,9 +57,10 @@ fn logs_wait_for_destinations_that_are_down_and_then_arrive_as_json_and_as_syslo
         ]);
         let _servers = (host.spawn(socat, "socat")?, start_rsyslog(&host)?);
         // The first line of `musterd` is older than the configuration.
-        for (node, unit, text) in
-            [("cp-1", "etcd", "ready to serve"), ("worker-1", "musterd", "belongs to a cluster")]
-        {
+        for (node, unit, text) in [
+            ("cp-1", "etcd", "serving client traffic"),
+            ("worker-1", "musterd", "belongs to a cluster"),
+        ] {
             let line = eventually("a line of JSON", || {
                 let all = fs::read_to_string(&received)?;
                 let mut lines = all.lines().filter_map(|line| line.parse::<Value>().ok());

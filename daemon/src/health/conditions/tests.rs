@@ -271,8 +271,11 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
     };
     let checks = all(&sound);
     assert!(checks.iter().all(|check| !check.warning), "{checks:?}");
+    let refused = wire::TelemetryEndpoint { problem: "refused".to_owned(), ..Default::default() };
     let old = wire::NodeStatusReply {
         version: "0.0.1".to_owned(),
+        metrics_listener: Some(refused.clone()),
+        log_destinations: vec![refused],
         disk_commit_us: Some(100_000),
         etcd_rejection: "MemberAdd: permission denied".to_owned(),
         machine_warnings: vec!["swap is on".to_owned()],
