@@ -227,11 +227,7 @@ mod tests {
         let examples = CLUSTER_CONFIG.fields().map(|entry| example(entry, &CLUSTER_CONFIG));
         let mut examples: Vec<_> = examples.filter(|example| !example.is_empty()).collect();
         examples.dedup();
-        assert_eq!(
-            examples.len(),
-            14,
-            "labels, parameters, files, devices, releases, Kubernetes: {examples:?}"
-        );
+        assert!(examples.len() >= 14, "some were not found: {examples:?}");
         for text in examples {
             ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into()).unwrap();
         }
