@@ -188,12 +188,13 @@ impl Create {
     }
 
     /// Finds the image and the firmware. Fails with all that the host lacks.
-    fn find_vm_sources(&self, directory: &Path) -> Result<VmSources, CommandFailure> {
-        let firmware = QemuRecord::check_new(directory).map_err(LocalError::from)?;
-        let image =
-            self.image.as_ref().map_or_else(|| find_image("raw"), |file| Ok(file.into()))?;
+    fn find_vm_sources(&self, directory: &Path) -> Result<VmSources, LocalError> {
+        let firmware = QemuRecord::check_new(directory)?;
+        // The error of `find_image` names an option of another command.
+        let image = self.image.as_ref().map(PathBuf::from).or_else(|| find_image("raw").ok());
+        let image = image.unwrap_or_else(|| PathBuf::from("muster-os-amd64.raw"));
         if !image.is_file() {
-            return Err(LocalError::NoImage(image).into());
+            return Err(LocalError::NoImage(image));
         }
         if !has_kvm() {
             print_notice(
