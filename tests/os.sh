@@ -35,7 +35,7 @@ fi
 
 (($#)) || set -- "${parts[@]}"
 for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
-deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk python3-virt-firmware
+deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then
   MUSTER_OS_IMAGES=$(mktemp -d)
   trap 'rm -rf "$MUSTER_OS_IMAGES"' EXIT

@@ -114,13 +114,13 @@ if [[ $formats == *release* ]]; then
   release=$work/made/muster-os-amd64.release
   # A node copies these apart from the image, to upgrade Kubernetes in stages.
   for name in "${staged[@]}"; do [[ ! $kubernetes ]] || ln "$own/usr/lib/muster/$name" "$work/release"; done
-  "$bin/musterctl" release build "$work/release" "$release" >/dev/null
+  "$bin/musterctl" release build "$work/release" "$release" -o json >/dev/null
   if [[ $key && ! -e $key ]]; then
     deploy/prerequisites.sh minisign
     (umask 077 && mkdir -p "${key%/*}" && minisign -G -W -s "$key" -p "$key.pub" >/dev/null)
     echo "created the signing key $key: back it up, because clusters will trust only its releases"
   fi
-  [[ ! $key ]] || "$bin/musterctl" release sign "$release" --key "$key" >/dev/null
+  [[ ! $key ]] || "$bin/musterctl" release sign "$release" --key "$key" -o json >/dev/null
 fi
 chmod 0644 "$work"/made/*
 mv -f -t "$out" -- "$work"/made/*

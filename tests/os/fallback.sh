@@ -5,9 +5,13 @@ start_network
 musterctl init lab --control-planes 1
 make_disk 1 lab/node.yaml
 # An earlier installation has left a default that would select an entry without tries.
-jq -n --arg data "$(printf 'muster-*\0' | iconv -t UTF-16LE | od -An -v -tx1 | tr -d ' \n')" \
-  '{version: 2, variables: [{name: "LoaderEntryDefault", guid: "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f", attr: 7, $data}]}' >vars.json
-virt-fw-vars --loglevel error --input /usr/share/OVMF/OVMF_VARS_4M.fd --set-json vars.json --output 1.vars
+mkdir shell
+printf '%s\r\n' 'setvar LoaderEntryDefault -guid 4a67b082-0a4c-41cf-b6c7-440b29bb8c4f -nv -bs -rt =L"muster-*" =0000' \
+  'dmpstore -all LoaderEntryDefault' 'reset -s' >shell/startup.nsh
+cp /usr/share/OVMF/OVMF_VARS_4M.fd 1.vars
+qemu-system-x86_64 -machine q35 -nodefaults -display none -serial file:shell.log -drive if=virtio,readonly=on,file=fat:shell \
+  -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd -drive if=pflash,format=raw,file=1.vars
+grep -aq 'm\.u\.s\.t\.e\.r' shell.log
 power_on 1
 shows 1 'state +ready'
 healthy

@@ -31,6 +31,10 @@ pub(super) const CREATE_TOKEN: &str = "token create --role worker";
 
 const ADD_OPERATOR: &str = "operator add guest --key ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH --role reader";
 
+/// No node of the lab runs Muster OS.
+const REPLACE_NODE_FILE: &str =
+    concat!("os config --file ", env!("CARGO_MANIFEST_DIR"), "/../examples/one-node.yaml");
+
 const IMPORT: &str = concat!(
     "release import ",
     env!("CARGO_MANIFEST_DIR"),
@@ -157,6 +161,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::DescribeMachine, "routes", 0, &[0]),
     row(OperatorMethod::DescribeMachine, "netstat", 0, &[0]),
     row(OperatorMethod::DescribeMachine, "time", 0, &[0]),
+    row(OperatorMethod::ReplaceNodeFile, REPLACE_NODE_FILE, 1, &[1]),
     row(OperatorMethod::ListFiles, "ls /proc/sys/vm", 0, &[0]),
     row(OperatorMethod::ReadFile, "read /proc/uptime", 0, &[0]),
     row(OperatorMethod::Probe, "ping 127.0.0.1 --count 1", 0, &[0]),

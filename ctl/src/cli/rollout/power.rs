@@ -22,7 +22,7 @@ pub(crate) enum PowerCommand {
         musterctl shutdown worker-1 --watch\n  \
         musterctl shutdown -n role=control-plane      each one once the one before is back")]
     Shutdown(Drained),
-    /// Drain a node, remove it and delete its state; after its reboot it joins as a new node
+    /// Drain a node, remove it and delete its state; after its reboot it joins as a new node, or on Muster OS waits for adoption
     #[command(after_help = "Examples:\n  \
         musterctl reset worker-1 --watch\n  \
         musterctl reset cp-3 --power-off --yes        it stays off; at a boot it joins again")]

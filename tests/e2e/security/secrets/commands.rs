@@ -37,6 +37,13 @@ const LOCAL: &[(&str, &[i32])] = &[
     ),
     ("release push DIR/token --to 127.0.0.1:1/muster:1", &[1]),
     ("components fetch DIR/components-FORM --from DIR/missing.yaml", &[1]),
+    ("os image DIR/medium-FORM --config DIR/token --from DIR/token", &[78]),
+    ("os adopt 127.0.0.1:1 --file DIR/token", &[78]),
+    ("os logs 127.0.0.1:1", &[4]),
+    ("os reboot 127.0.0.1:1", &[4]),
+    ("os wipe 127.0.0.1:1 --yes", &[4]),
+    ("os recover-admin 127.0.0.1:1 --public-key ed25519:AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=", &[4]),
+    ("discover 127.0.0.1:1", &[0]),
     ("completion bash", &[0]),
     ("config diff", &[0, 2]),
     // There is no terminal. An editor of the environment may change nothing.
