@@ -80,6 +80,12 @@ prepare_lab() {
     apache2-utils curl docker-registry faketime jq socat tmux vde-switch vde-wirefilter
 }
 
+# Fills target/emulation with optimised programs for Muster OS, and with the musterctl of MUSTER_BIN.
+prepare_emulation() {
+  env -u RUSTC_WORKSPACE_WRAPPER cargo build --locked --profile emulation --target-dir target -p musterd -p muster-boot -p muster-os
+  ln -sf "$(realpath "${MUSTER_BIN:-target/debug}")/musterctl" target/emulation
+}
+
 prepare_shells() { deploy/prerequisites.sh zsh fish; }
 
 prepare_monitoring() { deploy/prerequisites.sh prometheus rsyslog; }

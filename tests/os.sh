@@ -35,12 +35,13 @@ fi
 
 (($#)) || set -- "${parts[@]}"
 for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
-deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk
+deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then
   MUSTER_OS_IMAGES=$(mktemp -d)
   trap 'rm -rf "$MUSTER_OS_IMAGES"' EXIT
 fi
 export MUSTER_OS_IMAGES
+step 'programs for the images' prepare_emulation
 # shellcheck source=tests/os/images.sh
 . tests/os/images.sh
 for part; do

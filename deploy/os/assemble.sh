@@ -13,7 +13,7 @@ kernel=$(ls /usr/lib/modules) made=made/muster-os-amd64
 . /srv/media.sh
 
 line='ro rootfstype=erofs systemd.verity_root_options=panic-on-corruption panic=5 oops=panic console=tty0 console=ttyS0,115200'
-line+=' quiet systemd.show_status=error systemd.import_credentials=no systemd.machine_id=firmware'
+line+=' gpt quiet systemd.show_status=error systemd.import_credentials=no systemd.machine_id=firmware'
 [[ ! $emulation ]] || line+=' mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests'
 line+=${arguments:+ $arguments}
 printf '%s\n' 'NAME="Muster OS"' ID=muster "PRETTY_NAME=\"Muster OS $version\"" "IMAGE_VERSION=\"$version\"" >os-release

@@ -22,10 +22,13 @@ refuses "does not know this operator's key" stranger "${apply[@]}" other/node.ya
 refuses "does not know this operator's key" stranger os logs 10.99.0.11 --insecure
 refuses 'does not have this code' stranger "${apply[@]}" other/node.yaml --code <<<AAAA-AAAA-AAAA-AAAA
 prints 'waits for a configuration' stranger os logs 10.99.0.11 --code < <(code_of 1)
-[[ $(musterctl os logs 10.99.0.11) != *"$(code_of 1)"* ]]
+[[ $(musterctl os logs 10.99.0.11 --insecure) != *"$(code_of 1)"* ]]
+
+# The file is public, so it cannot prove a machine.
+refuses 'cannot prove' musterctl "${apply[@]}" lab/node.yaml
 
 say 'bad configurations are named, and nothing is written'
-with() { sed "s|^machine:|&\\n  $1|" lab/node.yaml >changed.yaml && musterctl "${apply[@]}" changed.yaml; }
+with() { sed "s|^machine:|&\\n  $1|" lab/node.yaml >changed.yaml && musterctl "${apply[@]}" changed.yaml --insecure; }
 refuses 'unknown field' with 'instal: {}'
 refuses 'not exactly one empty disk' with '# none'
 refuses 'has data; to overwrite it' with 'install: {disk: /dev/disk/by-id/virtio-system-1}'

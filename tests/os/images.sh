@@ -5,7 +5,7 @@
 image() {
   local to=$MUSTER_OS_IMAGES/$1
   [[ ! -d $to ]] || return 0
-  step "the image $1" deploy/os/build.sh --out "$to.new" --version "$("$MUSTER_BIN/musterd" -V | cut -d ' ' -f 2)+os.$2" \
+  MUSTER_BIN=target/emulation step "the image $1" deploy/os/build.sh --out "$to.new" --version "$("$MUSTER_BIN/musterd" -V | cut -d ' ' -f 2)+os.$2" \
     --emulation --unsigned --formats release "${@:3}" >/dev/null
   mv "$to.new" "$to"
 }

@@ -38,6 +38,20 @@ shows 1 'state +ready'
 healthy
 [[ $(ctl members -o json | jq -er '.members[0].id') == "$id" && $(stat -c %b other.disk) == 0 ]]
 
+say 'a fenced node stops, gives its data only for key and code, and is unblocked'
+cut_power 1
+start=$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[7].start') * 512))
+e2fsck -p "1.disk?offset=$start" || (($? == 1))
+debugfs -w -R 'write /dev/null /lib/muster/fenced' "1.disk?offset=$start"
+forget_console 1
+power_on 1
+shows 1 'has stopped'
+eventually 60 refuses 'needs both' musterctl os backup 10.99.0.11 etcd.db
+code_of 1 | musterctl os backup 10.99.0.11 etcd.db --code
+prints totalKey etcdctl snapshot status etcd.db -w json
+musterctl os unblock 10.99.0.11 --yes
+shows 1 'state +ready'
+
 say 'a new admin, from a CD and with the code of the console'
 musterctl os image --from "$(built first iso)" -o rescue.iso
 key=$(musterctl operator keygen new.key)

@@ -38,7 +38,8 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
         host: _,
         telemetry: _,
     } = settings;
-    let parameters = sysctls.into_iter().map(|(path, value)| {
+    let sysctls = sysctls.into_iter().filter(|(path, _)| parameter_refusal(path).is_none());
+    let parameters = sysctls.map(|(path, value)| {
         (ManagedResource::KernelParameter(path), ResourceContent::of_kernel_parameter(&value))
     });
     let files = files.into_iter().filter(|(path, file)| refusal(path, file).is_none());
@@ -55,6 +56,10 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
 /// Returns the reason why this machine must not have a file.
 fn refusal(path: &Path, file: &ManagedFile) -> Option<String> {
     muster_os::managed_files::refusal(path, file.mode).filter(|_| is_muster_os())
+}
+
+fn parameter_refusal(path: &str) -> Option<String> {
+    muster_os::managed_files::parameter_refusal(path).filter(|_| is_muster_os())
 }
 
 /// Returns the file in which containerd looks up the mirrors of a registry, at each pull.
@@ -81,6 +86,9 @@ pub fn ineffective(
     let files = settings.files.iter();
     let files =
         files.filter_map(|(path, file)| Some((path.display().to_string(), refusal(path, file)?)));
+    let files = files.chain(
+        settings.sysctls.keys().filter_map(|path| Some((path.clone(), parameter_refusal(path)?))),
+    );
     let of_host = settings.host.beyond_checks().into_iter().filter(|_| !is_muster_os());
     let of_host = of_host.map(|path| {
         (path, "has no effect: it is managed by the host, which is not Muster OS".to_owned())

@@ -11,7 +11,7 @@ use muster_os::run::{read_text, remove_file};
 use muster_os::stored::{self, MachineDefinition, REVERTED};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, paths};
-use muster_types::{OperatorKey, OperatorRole};
+use muster_types::{ConfigVersion, NodeId, OperatorKey, OperatorRole};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -24,6 +24,9 @@ const SETTLE: Duration = Duration::from_secs(10);
 
 /// Time after which a change that has not led to contact is reverted. LACP and STP may take half of it.
 const TRIAL: Duration = Duration::from_mins(1);
+
+/// Time for the trial of another node, with its return.
+const TURN: Duration = Duration::from_secs(100);
 
 /// Time limit of one attempt at contact, and the pause after it.
 const PROBE: Duration = Duration::from_secs(2);
@@ -55,6 +58,7 @@ pub(super) struct HostOutcome {
 /// The part of the settings controller for Muster OS.
 #[derive(Debug)]
 pub struct HostSettings {
+    me: NodeId,
     status: StatusReader,
     /// A worker's way to the control plane.
     source: WorkerConfigSource,
@@ -70,23 +74,45 @@ async fn blocking<T: Send + 'static>(
 
 impl HostSettings {
     /// Returns `None` on another system.
-    pub fn new(source: WorkerConfigSource) -> Option<Self> {
+    pub fn new(me: NodeId, source: WorkerConfigSource) -> Option<Self> {
         let status = source.status.clone();
-        paths::is_muster_os().then_some(Self { status, source, recorded_admins: None })
+        paths::is_muster_os().then_some(Self { me, status, source, recorded_admins: None })
     }
 
     /// Applies the settings of the cluster, if they are known, and a pending `node.yaml`. A trial takes up to a minute.
-    pub(super) async fn converge(&mut self, cluster: Option<HostConfig>) -> HostOutcome {
+    pub(super) async fn converge(
+        &mut self,
+        cluster: Option<(ConfigVersion, HostConfig)>,
+    ) -> HostOutcome {
         if let Err(why) = self.record_admins().await {
             warn!(why, "cannot record the admins for the maintenance mode");
         }
-        let changed = self.change(cluster).await;
+        if let Some((version, settings)) = cluster.clone()
+            && blocking(move || is_due_for_trial(settings)).await == Ok(true)
+        {
+            self.wait_for_turn(version).await;
+        }
+        let changed = self.change(cluster.map(|(_, settings)| settings)).await;
         let mut outcome = blocking(apply_stored).await.unwrap_or_else(|why| HostOutcome {
             problems: [("machine".to_owned(), why)].into(),
             needs_reboot: false,
         });
         outcome.problems.extend(changed.err().map(|why| (NETWORK.to_owned(), why)));
         outcome
+    }
+
+    /// Lets the control-plane nodes change their networks in the order of their ids, so that the others keep the quorum.
+    /// A node reports a version once its trial is over. One that is down is waited for no longer than a trial can take.
+    async fn wait_for_turn(&self, version: ConfigVersion) {
+        let Some(group) = self.status.group() else { return };
+        let earlier: Vec<_> =
+            group.state().control_plane_ids().into_iter().take_while(|id| *id != self.me).collect();
+        let end = Instant::now() + TURN * u32::try_from(earlier.len()).unwrap_or(1);
+        let is_behind =
+            |id| group.state().member(id).is_some_and(|member| member.config_version < version);
+        while Instant::now() < end && earlier.iter().any(is_behind) {
+            sleep(PROBE).await;
+        }
     }
 
     async fn change(&self, cluster: Option<HostConfig>) -> Result<(), String> {
@@ -155,6 +181,14 @@ impl HostSettings {
 
 fn read_stored() -> Result<MachineDefinition, String> {
     MachineDefinition::read().ok_or_else(|| "cannot read node.yaml".to_owned())
+}
+
+fn is_due_for_trial(cluster: HostConfig) -> Result<bool, String> {
+    let stored = read_stored()?;
+    let wanted = MachineDefinition { cluster, ..stored.clone() };
+    Ok(wanted != stored
+        && read_text(stored::path(REVERTED)) != wanted.digest()
+        && host::changes_network(&stored.config()?.host, &wanted.config()?.host))
 }
 
 /// Applies what differs from the stored settings. Returns it, and whether it may have cut the node off.

@@ -118,9 +118,11 @@ impl SettingsController {
         status: &mut ConfigStatus,
     ) -> BTreeMap<String, String> {
         let Some(host) = &mut self.host else { return BTreeMap::new() };
-        let config = current.and_then(|current| agreed::of_files(&current.files).ok());
-        let outcome =
-            host.converge(config.map(|config| config.settings(&self.name, self.role).host)).await;
+        let own = current.and_then(|current| {
+            let settings = agreed::of_files(&current.files).ok()?.settings(&self.name, self.role);
+            Some((ConfigVersion(current.version), settings.host))
+        });
+        let outcome = host.converge(own).await;
         status.needs_reboot = outcome.needs_reboot;
         outcome.problems
     }

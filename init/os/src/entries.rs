@@ -17,7 +17,8 @@ const DIRECTORY: &str = "loader/entries";
 /// The word before the arguments of the configuration in the kernel's command line.
 const MARKER: &str = "muster.extra=";
 
-const ON_TRIAL: &str = "# on trial\n";
+/// The word in the command line of an entry on trial. `muster-trial.timer` looks for it too.
+const ON_TRIAL: &str = "muster.trial=1";
 
 /// Boots of a new image, and boots in a row of a good one that end before it is checked.
 const TRIAL_TRIES: u32 = 2;
@@ -52,7 +53,7 @@ impl BootEntry {
         let (slot, arguments) = (self.slot, self.arguments.join(" "));
         let trial = if self.is_on_trial { ON_TRIAL } else { "" };
         format!(
-            "{trial}title Muster OS {version}\nefi /EFI/muster/{slot}.efi\noptions {command_line} {MARKER} {arguments}\n"
+            "title Muster OS {version}\nefi /EFI/muster/{slot}.efi\noptions {command_line} {trial} {MARKER} {arguments}\n"
         )
     }
 }
@@ -65,7 +66,7 @@ impl StoredEntry {
         let entry = BootEntry {
             slot: after("efi /EFI/muster/")?.strip_suffix(".efi")?.parse().ok()?,
             arguments: arguments_in(after("options ")?),
-            is_on_trial: text.starts_with(ON_TRIAL),
+            is_on_trial: text.contains(ON_TRIAL),
         };
         let tries_left = counter.split('-').next()?.parse().ok()?;
         Some(Self { entry, tries_left, number: number.parse().ok()?, name: name.to_owned() })
@@ -83,6 +84,11 @@ fn arguments_in(line: &str) -> Vec<String> {
 /// Returns the arguments of the configuration that this kernel has.
 pub fn booted_arguments() -> Vec<String> {
     arguments_in(&read_text("/proc/cmdline"))
+}
+
+/// Returns true if this boot is of an entry on trial.
+pub fn is_trial_boot() -> bool {
+    read_text("/proc/cmdline").contains(ON_TRIAL)
 }
 
 /// An EFI system partition, mounted at this path.

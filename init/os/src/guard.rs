@@ -68,6 +68,11 @@ pub fn wanted_arguments() -> Vec<String> {
     wanted.filter(|wanted| !have_failed(wanted)).unwrap_or_else(entries::booted_arguments)
 }
 
+/// Returns true if the cluster is still to accept the image in a slot.
+pub fn is_image_on_trial(slot: BootSlot) -> bool {
+    slots().read().is_ok_and(|record| record.is_on_trial(slot))
+}
+
 /// Returns true if the machine did not boot with these arguments.
 pub fn have_failed(arguments: &[String]) -> bool {
     !arguments.is_empty() && arguments.join(" ") == read_text(stored::path(FAILED_ARGUMENTS))
@@ -113,26 +118,26 @@ fn passed_over(booted: BootSlot) -> (Vec<StoredEntry>, Option<StoredEntry>) {
 /// Records the entries that did not boot. To be called once, before `muster-init` starts.
 pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<(), String> {
     forget_choices();
+    let mut failed = Vec::new();
     for StoredEntry { entry, .. } in passed_over(booted).0 {
         if entry.slot == booted {
             stored::write(FAILED_ARGUMENTS, &entry.arguments.join(" "))?;
-            continue;
         }
-        let reason =
-            "its image did not boot; see the console, or `musterctl logs journal --previous`"
-                .to_owned();
-        let (event, facts) = (
-            BootEvent::Unusable { slot: entry.slot, reason },
-            BootFacts { now, data_level: data_level(), installed: None },
-        );
-        let fall_back = |record: &mut BootRecord| {
-            if record.next() == Some(entry.slot) {
-                step(record, event, &facts);
-            }
-        };
-        slots().update(fall_back).cannot("record the fallback")?;
+        failed.push(entry.slot);
     }
-    Ok(())
+    // The boot loader counts no try of an entry whose kernel is missing.
+    let is_lost = |slot| !esp().files_of(slot)[0].exists() || esp().image(slot).is_err();
+    let facts = BootFacts { now, data_level: data_level(), installed: None };
+    let fall_back = |record: &mut BootRecord| {
+        let next = record.next().filter(|next| *next != booted);
+        if let Some(slot) = next.filter(|next| failed.contains(next) || is_lost(*next)) {
+            let reason =
+                "its image did not boot; see the console, or `musterctl logs journal --previous`"
+                    .to_owned();
+            step(record, BootEvent::Unusable { slot, reason }, &facts);
+        }
+    };
+    slots().update(fall_back).cannot("record the fallback")
 }
 
 /// Deletes the choices that an earlier installation, or a person at the menu, has left in the firmware.

@@ -86,19 +86,22 @@ fn partition(directory: &Path, name: &str) -> Option<Partition> {
     let directory = directory.join(name);
     let (number, mut known) =
         (read_text(directory.join("partition")).parse().ok()?, properties(&directory));
+    // The kernel knows the name before udev has seen the partition.
+    let event = read_text(directory.join("uevent"));
+    let name_in_table = event.lines().find_map(|line| line.strip_prefix("PARTNAME="));
     let mut take = |key| known.remove(key).unwrap_or_default();
     Some(Partition {
         path: format!("/dev/{name}"),
         number,
         bytes: bytes_of(&directory),
-        name: take("ID_PART_ENTRY_NAME"),
+        name: name_in_table.unwrap_or_default().to_owned(),
         uuid: take("ID_PART_ENTRY_UUID"),
         file_system: take("ID_FS_TYPE"),
         label: take("ID_FS_LABEL"),
     })
 }
 
-/// Returns the disks and drives that have a medium.
+/// Returns the disks and drives that have a medium. One that udev has not seen yet is left out: it would look empty.
 pub fn disks() -> Vec<Disk> {
     let disk = |name: String| {
         let directory = Path::new("/sys/block").join(&name);
@@ -123,7 +126,7 @@ pub fn disks() -> Vec<Disk> {
             label: first(&["ID_FS_LABEL"]),
             partitions: partitions.filter_map(|name| partition(&directory, &name)).collect(),
         };
-        (is_visible && disk.bytes > 0).then_some(disk)
+        (is_visible && disk.bytes > 0 && !known.is_empty()).then_some(disk)
     };
     names_in("/sys/block").into_iter().filter_map(disk).collect()
 }

@@ -1,7 +1,6 @@
 //! Makes the machine what its [`HostConfig`] says.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use muster_config::HostConfig;
@@ -14,6 +13,8 @@ use crate::{data_disks, entries, hardware, network};
 const NETWORK: &str = "/run/systemd/network";
 const RESOLVER: &str = "/run/systemd/resolved.conf.d/muster.conf";
 const CLOCK: &str = "/run/systemd/timesyncd.conf.d/muster.conf";
+
+const DEFAULT_MTU: &str = "1500";
 
 /// The services read their files as other users.
 const PUBLIC_MODE: u32 = 0o644;
@@ -64,15 +65,34 @@ pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {
 }
 
 fn update(path: &Path, text: &str) -> Result<bool, String> {
-    let differs = fs::read_to_string(path).ok().as_deref() != Some(text);
+    // A bond that has lost its first member keeps that address until the next boot.
+    let without_address = |text: &str| {
+        text.lines().filter(|line| !line.starts_with("MACAddress=")).collect::<Vec<_>>().join("\n")
+    };
+    let differs = without_address(&read_text(path)) != without_address(text);
     if differs {
         write_file(path, text, PUBLIC_MODE)?;
     }
     Ok(differs)
 }
 
+fn links_with_mtu() -> BTreeSet<String> {
+    let has_mtu = |name: &String| read_text(Path::new(NETWORK).join(name)).contains("MTUBytes=");
+    let files = names_in(NETWORK).into_iter().filter(has_mtu);
+    files
+        .filter_map(|name| Some(name.strip_prefix("10-")?.strip_suffix(".network")?.to_owned()))
+        .collect()
+}
+
+/// Returns true if two configurations give this machine different networks. Changes nothing.
+pub fn changes_network(before: &HostConfig, after: &HostConfig) -> bool {
+    let links = hardware::links();
+    network::render(before, &links).files != network::render(after, &links).files
+}
+
 /// Applies the settings that need no reboot. Returns true if that may have cut the machine off.
 pub fn apply_live(config: &HostConfig) -> Result<bool, String> {
+    let with_mtu = links_with_mtu();
     let (services, files): (Vec<_>, Vec<_>) =
         write_network(config)?.into_iter().partition(|name| name.starts_with("systemd-"));
     // networkd neither changes nor deletes a device that it has created.
@@ -81,6 +101,10 @@ pub fn apply_live(config: &HostConfig) -> Result<bool, String> {
         if Path::new("/sys/class/net").join(device).exists() {
             run("networkctl", &["delete", "--", device])?;
         }
+    }
+    // Nor does it undo an MTU. A link may be gone by now.
+    for link in with_mtu.difference(&links_with_mtu()) {
+        std::fs::write(format!("/sys/class/net/{link}/mtu"), DEFAULT_MTU).ok();
     }
     if !files.is_empty() {
         run("networkctl", &["reload"])?;

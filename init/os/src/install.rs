@@ -15,7 +15,7 @@ use crate::image::{self, OsImage};
 use crate::paths::{CONFIG, LIVE, PARTITIONS};
 use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
 use crate::seed::Seed;
-use crate::system_disk::{CONFIG_PARTITION, ESP_PARTITION, check_size};
+use crate::system_disk::{CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size};
 
 /// Directory in memory for the files of the new disk.
 const WORK: &str = "/var/tmp/install";
@@ -40,12 +40,14 @@ pub fn is_installed(disk: &Disk) -> bool {
     disk.partition(CONFIG_PARTITION).is_ok()
 }
 
-/// Returns true for the stick with the ISO, and for any disk with a configuration volume.
+/// Returns true for a stick with the ISO or with Ventoy, and for any disk with a configuration volume.
 fn is_medium(disk: &Disk) -> bool {
     let systems = disk.partitions.iter().map(|one| (&one.file_system, &one.label));
     let mut systems = systems.chain([(&disk.file_system, &disk.label)]);
     disk.is_read_only
-        || systems.any(|(kind, label)| kind == "iso9660" || label.eq_ignore_ascii_case("cidata"))
+        || systems.any(|(kind, label)| {
+            kind == "iso9660" || ["cidata", "vtoyefi"].contains(&&*label.to_ascii_lowercase())
+        })
 }
 
 /// Chooses the disk to install on. `device`: `machine.install.disk` without links. Pure, apart from `is_blank`.
@@ -98,9 +100,17 @@ pub fn choose<'a>(
 }
 
 /// Chooses among the disks of this machine. Changes nothing.
-pub fn choose_here(install: &InstallConfig) -> Result<Disk, String> {
-    let device = install.disk.as_deref().map(hardware::resolve);
-    choose(&hardware::disks(), (install, device.as_deref()), is_blank).cloned()
+pub fn choose_here(config: &NodeConfig) -> Result<Disk, String> {
+    let (mut disks, booted) = (hardware::disks(), booted_partition().ok());
+    let for_data: Vec<_> =
+        config.host.disks.iter().flatten().map(|disk| hardware::resolve(&disk.device)).collect();
+    disks.retain(|disk| !for_data.iter().any(|device| *device == Path::new(&disk.path)));
+    for disk in &mut disks {
+        // Such as a stick with the EFI file on it.
+        disk.is_read_only |= disk.partitions.iter().any(|one| Some(&one.uuid) == booted.as_ref());
+    }
+    let device = config.install.disk.as_deref().map(hardware::resolve);
+    choose(&disks, (&config.install, device.as_deref()), is_blank).cloned()
 }
 
 /// Returns the path of a file of the running live image. The initrd has attached the large ones as loop devices.

@@ -1,5 +1,5 @@
-//! The files that `machine.files` may write on Muster OS. Any other could add a unit, a driver or a program beside the
-//! verified root. Pure.
+//! What `machine.files` and `machine.sysctls` may write on Muster OS. Anything else could add a unit, a driver or a
+//! program beside the verified root. Pure.
 
 use std::path::Path;
 
@@ -29,6 +29,15 @@ pub fn refusal(path: &Path, mode: u32) -> Option<String> {
         .then(|| "is not written: Muster OS runs only the programs of its image".to_owned())
 }
 
+/// Returns the reason against a kernel parameter, by its path below `/proc/sys`.
+pub fn parameter_refusal(path: &str) -> Option<String> {
+    let runs_program =
+        ["kernel/core_pattern", "kernel/modprobe", "kernel/poweroff_cmd", "kernel/hotplug"];
+    runs_program
+        .contains(&path)
+        .then(|| "is not set: on Muster OS, no setting makes the kernel run a program".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,6 +58,10 @@ mod tests {
         ] {
             assert!(refusal(Path::new(path), 0o644).is_some(), "{path}");
         }
+        assert!(
+            parameter_refusal("kernel/core_pattern").is_some()
+                && parameter_refusal("vm/swappiness").is_none()
+        );
         assert_eq!(refusal(Path::new("/var/etc/a"), 0o644), None);
         assert!(refusal(Path::new("/var/etc/a"), 0o755).is_some());
     }

@@ -94,8 +94,9 @@ impl Renderer<'_> {
     /// Returns the MAC address of a link, or of a bond.
     fn mac_of(&self, name: &str) -> Result<String, String> {
         let bond = self.created(name).filter(|one| one.bond.is_some());
-        let name = bond.map_or(name, |bond| &bond.members()[0]);
-        let link = self.links.iter().find(|link| link.name == name);
+        let own = [name.to_owned()];
+        let mut names = bond.map_or(&own[..], InterfaceConfig::members).iter();
+        let link = names.find_map(|name| self.links.iter().find(|link| link.name == *name));
         link.map(|link| link.mac.clone()).ok_or_else(|| self.missing(name))
     }
 
@@ -134,9 +135,15 @@ impl Renderer<'_> {
         if !is_member && self.out.files.contains_key(&format!("10-{name}.network")) {
             return Err(format!("{name} is listed twice"));
         }
-        let macs =
-            members.iter().map(|member| self.mac_of(member)).collect::<Result<Vec<_>, _>>()?;
-        if let Some(mac) = macs.first() {
+        let macs: Vec<_> = members.iter().map(|member| self.mac_of(member)).collect();
+        let mac = macs.iter().flatten().next().cloned();
+        let mut missing = macs.into_iter().filter_map(Result::err);
+        if mac.is_none() {
+            missing.next().map_or(Ok(()), Err)?;
+        }
+        // A bond is there to outlive a member.
+        self.out.problems.extend(missing);
+        if let Some(mac) = mac {
             let (kind, key, section) = match (&interface.bond, &interface.bridge) {
                 (Some(bond), _) => ("bond", "Bond", bond_section(bond)),
                 (None, bridge) => {

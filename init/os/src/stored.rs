@@ -7,7 +7,7 @@ use muster_boot::Digest;
 use muster_config::{ConfigDocument, DEFAULT_STATE_DIR, HostConfig, NodeConfig};
 use muster_files::PRIVATE_MODE;
 use muster_pki::token::Token;
-use muster_types::NodeName;
+use muster_types::{NodeName, OperatorKey, OperatorRole};
 
 use crate::hardware::machine_ids;
 use crate::paths::{BUNDLED, CONFIG};
@@ -149,4 +149,10 @@ pub fn hardware_name(ids: &[String]) -> NodeName {
 /// Returns the id of the token in a configuration.
 pub fn token_id(config: &NodeConfig) -> String {
     config.token.expose().trim().split('.').next().unwrap_or_default().to_owned()
+}
+
+/// Returns the keys of the admins in a configuration.
+pub fn admins(config: &NodeConfig) -> Vec<OperatorKey> {
+    let admins = config.cluster.operators.iter().filter(|one| one.role == OperatorRole::Admin);
+    admins.map(|admin| admin.key).collect()
 }

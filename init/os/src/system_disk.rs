@@ -31,6 +31,15 @@ pub fn booted_root_hash() -> String {
     line.split(' ').find_map(|word| word.strip_prefix("roothash=")).unwrap_or_default().to_owned()
 }
 
+/// Returns the UUID of the partition that the firmware has booted from.
+pub(crate) fn booted_partition() -> Result<String, String> {
+    let variable = fs::read(loader_variable("LoaderDevicePartUUID"))
+        .cannot("ask the boot loader for its disk")?;
+    // Four bytes of attributes, then UTF-16.
+    let text = variable.iter().skip(4).filter(|byte| **byte != 0).map(|byte| char::from(*byte));
+    Ok(text.collect::<String>().to_ascii_lowercase())
+}
+
 #[derive(Debug, Clone)]
 pub struct SystemDisk {
     pub disk: Disk,
@@ -40,11 +49,7 @@ pub struct SystemDisk {
 impl SystemDisk {
     /// Finds it by the UUID that the boot loader reports: the names of devices change between boots.
     pub fn find() -> Result<Self, String> {
-        let variable = fs::read(loader_variable("LoaderDevicePartUUID"))
-            .cannot("ask the boot loader for its disk")?;
-        // Four bytes of attributes, then UTF-16.
-        let text = variable.iter().skip(4).filter(|byte| **byte != 0).map(|byte| char::from(*byte));
-        let uuid = text.collect::<String>().to_ascii_lowercase();
+        let uuid = booted_partition()?;
         let mut disks = hardware::disks();
         disks.retain(|disk| disk.partitions.iter().any(|partition| partition.uuid == uuid));
         let [disk] = <[Disk; 1]>::try_from(disks).map_err(|found| {

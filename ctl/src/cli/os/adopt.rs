@@ -1,11 +1,10 @@
 //! `os adopt`, and `apply-config` for a machine in maintenance mode.
 
-use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_os::maintenance::messages::MaintenanceAction;
+use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::maintenance::proof::image_key;
 use muster_os::stored::hardware_name;
 
@@ -71,7 +70,7 @@ impl Adopt {
                 image: release.iter().flat_map(OsRelease::files).collect(),
             };
             let upload =
-                |to: &mut dyn Write| release.iter().try_for_each(|release| release.send(to));
+                |to: &mut dyn Transfer| release.iter().try_for_each(|release| release.send(to));
             let outcome = machine.request(action, upload)?;
             allow_search(context)?;
             out.item(&MachineOutcome { address: address.ip(), outcome })?;

@@ -112,7 +112,8 @@ impl Image {
                 .filter(|_| config.is_none())
                 .map(|own| own.public_key())
                 .collect(),
-            image_key: operator.as_ref().filter(|_| !self.worker).map(image_key),
+            // Anybody on the network can fetch a file for PXE.
+            image_key: operator.as_ref().filter(|_| !self.worker && ending != "efi").map(image_key),
             ..Seed::default()
         };
         let pending = fill(&from, &self.file, &seed)?;
@@ -122,6 +123,7 @@ impl Image {
         pending.commit()?;
         context.iter().try_for_each(allow_search)?;
         let secrets = match (&config, self.worker) {
+            (None, _) if seed.image_key.is_some() => Secrets::ImageKey,
             (None, _) => Secrets::None,
             (Some(_), true) => Secrets::WorkerToken,
             (Some(_), false) => Secrets::All,
@@ -135,6 +137,7 @@ impl Image {
 #[serde(rename_all = "kebab-case")]
 enum Secrets {
     None,
+    ImageKey,
     WorkerToken,
     All,
 }
@@ -150,7 +153,12 @@ impl Render for Written {
     fn prose(&self) -> String {
         let rest = match self.secrets {
             Secrets::None => {
-                "It has no token, and its machines obey your key.\n\nNext: boot them, then musterctl discover"
+                "It has no secret. Its machines obey your key, and prove themselves by the code on their consoles.\n\n\
+                 Next: boot them, then musterctl discover"
+            }
+            Secrets::ImageKey => {
+                "It has no token, and its machines obey your key. Keep it private: with it, a machine can pose as \
+                 yours.\n\nNext: boot them, then musterctl discover"
             }
             Secrets::WorkerToken => {
                 "Warning: it holds a token. Whoever has it can join as a worker, until that expires.\n\n\

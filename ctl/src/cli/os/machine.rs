@@ -1,13 +1,13 @@
 //! A session with a machine in maintenance mode. The machine proves itself before it is told anything.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use clap::Args;
 use muster_os::maintenance::PORT;
 use muster_os::maintenance::client::MaintenanceSession;
-use muster_os::maintenance::messages::{MachineDescription, MaintenanceAction, Reply};
+use muster_os::maintenance::messages::{MachineDescription, MaintenanceAction, Reply, Transfer};
 use muster_os::maintenance::proof::normalize_code;
 use muster_pki::operator::OperatorIdentity;
 use muster_types::text::sanitize;
@@ -96,13 +96,13 @@ impl MaintainedMachine {
     pub(super) fn request(
         &self,
         action: MaintenanceAction,
-        upload: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
     ) -> Result<String, OsError> {
         let (address, code) = (self.address, self.code.as_ref().map(|code| code.as_str()));
         let lines = |text: &str| text.lines().map(sanitize).collect::<Vec<_>>().join("\n");
         match self
             .open()?
-            .request(action, code, upload)
+            .request(action, code, transfer)
             .map_err(|error| self.unreachable(&error))?
         {
             Reply::Done(text) => Ok(lines(&text)),

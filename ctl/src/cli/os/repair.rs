@@ -1,9 +1,11 @@
 //! Requests to a machine in maintenance mode that take the place of a shell.
 
+use std::io::{self, Read as _};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use muster_os::maintenance::messages::MaintenanceAction;
+use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_types::OperatorKey;
 
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
@@ -11,6 +13,7 @@ use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::ClusterContext;
+use crate::files::PendingUserFile;
 use crate::output::Printer;
 
 #[derive(Debug, Args)]
@@ -45,6 +48,27 @@ pub(crate) enum RepairCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Let a node start that is fenced, or held back for its newer data; read docs/guide/recovery.md first
+    #[command(after_help = "Examples:\n  musterctl os unblock 10.0.0.11")]
+    Unblock {
+        #[command(flatten)]
+        machine: TargetMachine,
+        /// Do it without a question
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Copy etcd's database from a stopped control-plane node; needs both an admin's key and --code
+    #[command(after_help = "Examples:\n  musterctl os backup 10.0.0.11 etcd.db --code")]
+    Backup {
+        #[command(flatten)]
+        machine: TargetMachine,
+        /// Path of the new file
+        #[arg(value_name = "FILE", value_parser = parse::path)]
+        file: PathBuf,
+        /// Its newest scheduled snapshot instead
+        #[arg(long)]
+        snapshot: bool,
+    },
     /// Add an admin when all keys are lost: boot a medium on a majority of the control plane, one after the other
     #[command(
         after_help = "Examples:\n  musterctl os recover-admin 10.0.0.11 --code --public-key ecdsa-p256:A…"
@@ -67,7 +91,17 @@ impl RepairCommand {
         context: &ClusterContext,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        let mut target = None;
         let (TargetMachine { address, access }, action) = match self {
+            Self::Unblock { machine, yes } => {
+                let question = "Start it, although other nodes may have gone on without it?";
+                confirm(yes, "its data may conflict with that of other nodes", question)?;
+                (machine, MaintenanceAction::Unblock)
+            }
+            Self::Backup { machine, file, snapshot } => {
+                target = Some(PendingUserFile::create(&file)?);
+                (machine, MaintenanceAction::Backup { snapshot })
+            }
             Self::Logs { machine, previous } => (machine, MaintenanceAction::Logs { previous }),
             Self::Reboot(machine) => (machine, MaintenanceAction::Reboot),
             Self::Wipe { machine, yes } => {
@@ -83,11 +117,21 @@ impl RepairCommand {
             }
         };
         let is_log = matches!(action, MaintenanceAction::Logs { .. });
+        let transfer =
+            |from: &mut dyn Transfer| target.iter().try_for_each(|file| download(from, file));
         let outcome =
-            MaintainedMachine::new(address, access, context)?.request(action, |_| Ok(()))?;
+            MaintainedMachine::new(address, access, context)?.request(action, transfer)?;
+        target.map(PendingUserFile::commit).transpose()?;
         if is_log {
             return Ok(out.raw(format!("{outcome}\n").as_bytes())?);
         }
         Ok(out.show(&MachineOutcome { address: address.ip(), outcome })?)
     }
+}
+
+fn download(from: &mut dyn Transfer, to: &PendingUserFile) -> io::Result<()> {
+    let mut size = [0; 8];
+    from.read_exact(&mut size)?;
+    // If it is short, the reply after it is missing too.
+    io::copy(&mut from.take(u64::from_be_bytes(size)), &mut to.as_file()).map(drop)
 }

@@ -304,12 +304,15 @@ impl MemberRuntime {
             has_kubernetes: self.prepared.config.kubernetes.is_some(),
             current: member_tasks.config.subscribe(),
             status: self.status.clone(),
-            host: HostSettings::new(WorkerConfigSource {
-                endpoint: self.endpoint.clone(),
-                trust: self.trust_store.trust(),
-                status: self.status.reader(),
-                current: member_tasks.config.clone(),
-            }),
+            host: HostSettings::new(
+                self.prepared.identity.node_id(),
+                WorkerConfigSource {
+                    endpoint: self.endpoint.clone(),
+                    trust: self.trust_store.trust(),
+                    status: self.status.reader(),
+                    current: member_tasks.config.clone(),
+                },
+            ),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
     }

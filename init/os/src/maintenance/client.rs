@@ -1,6 +1,6 @@
 //! The operator's end of a session.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::messages::{
-    Hello, MachineDescription, MaintenanceAction, Reply, Request, receive, send,
+    Hello, MachineDescription, MaintenanceAction, Reply, Request, Transfer, receive, send,
 };
 use super::proof::{Prover, SessionBinding, image_key};
 
@@ -63,12 +63,12 @@ impl MaintenanceSession {
         proof.is_some_and(|proof| self.binding.check(&image_key(operator), Prover::Machine, proof))
     }
 
-    /// Makes the request. `upload` sends what follows it, once the caller is admitted.
+    /// Makes the request. `transfer` sends or receives what follows it, once the caller is admitted.
     pub fn request(
         mut self,
         action: MaintenanceAction,
         code: Option<&str>,
-        upload: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
     ) -> io::Result<Reply> {
         let code_proof = code.map(|code| self.binding.prove(code, Prover::Caller));
         self.stream.sock.set_read_timeout(Some(REPLY_TIMEOUT))?;
@@ -77,7 +77,7 @@ impl MaintenanceSession {
             Reply::Continue => {}
             other => return Ok(other),
         }
-        upload(&mut self.stream)?;
+        transfer(&mut self.stream)?;
         self.stream.flush()?;
         receive(&mut self.stream)
     }

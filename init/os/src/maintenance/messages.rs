@@ -59,6 +59,12 @@ pub enum MaintenanceAction {
     /// Erase the state and the configuration.
     Wipe,
     Reboot,
+    /// Delete the files that keep a node with newer data, or a fenced one, from starting.
+    Unblock,
+    /// Send the database of etcd, or the newest saved snapshot: its size in eight bytes, then its bytes.
+    Backup {
+        snapshot: bool,
+    },
     /// Let the installed node consent to a new admin.
     RecoverAdmin {
         key: OperatorKey,
@@ -74,6 +80,8 @@ impl std::fmt::Debug for MaintenanceAction {
             Self::Logs { .. } => "logs",
             Self::Wipe => "wipe",
             Self::Reboot => "reboot",
+            Self::Unblock => "unblock",
+            Self::Backup { .. } => "backup",
             Self::RecoverAdmin { .. } => "recover-admin",
         })
     }
@@ -89,6 +97,11 @@ pub enum Reply {
     Refused(String),
     Failed(String),
 }
+
+/// The bytes between a request and its reply.
+pub trait Transfer: Read + Write {}
+
+impl<T: Read + Write> Transfer for T {}
 
 pub(super) fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;

@@ -10,7 +10,7 @@ use muster_types::OperatorKey;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::messages::{
-    Hello, MachineDescription, MaintenanceAction, Reply, Request, receive, send,
+    Hello, MachineDescription, MaintenanceAction, Reply, Request, Transfer, receive, send,
 };
 use super::proof::{Prover, SessionBinding};
 
@@ -63,11 +63,11 @@ impl Write for TimedSocket {
     }
 }
 
-/// Serves one connection. `act` runs only for an admitted caller, and may read the bytes that follow the request.
+/// Serves one connection. `act` runs only for an admitted caller, and may transfer the bytes that follow the request.
 pub fn serve(
     (socket, tls): (TcpStream, Arc<ServerConfig>),
     (machine, access): (MachineDescription, &MachineAccess),
-    act: impl FnOnce(MaintenanceAction, &mut dyn Read) -> Result<String, String>,
+    act: impl FnOnce(MaintenanceAction, &mut dyn Transfer) -> Result<String, String>,
 ) -> io::Result<()> {
     let mut socket = TimedSocket(socket, Instant::now() + ADMISSION_TIMEOUT);
     let mut connection = ServerConnection::new(tls).map_err(io::Error::other)?;
@@ -84,7 +84,15 @@ pub fn serve(
     let Request { code_proof, action } = receive(&mut stream)?;
     let has_code =
         code_proof.is_some_and(|proof| binding.check(&access.code, Prover::Caller, &proof));
-    if !has_code && !caller.is_some_and(|key| access.operators.contains(&key)) {
+    let has_key = caller.is_some_and(|key| access.operators.contains(&key));
+    // Neither the log of a console nor an admin who was removed meanwhile must get the cluster's data.
+    if matches!(action, MaintenanceAction::Backup { .. }) && !(has_code && has_key) {
+        return send(
+            &mut stream,
+            &Reply::Refused("a backup needs both an admin's key and the code".to_owned()),
+        );
+    }
+    if !has_code && !has_key {
         let why = if access.operators.is_empty() {
             "it takes no key"
         } else {

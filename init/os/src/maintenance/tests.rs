@@ -1,4 +1,3 @@
-use std::io::Read;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::thread::{JoinHandle, spawn};
@@ -11,7 +10,7 @@ use proptest::prelude::*;
 
 use super::client::MaintenanceSession;
 use super::discovery::{Announcement, answer, search};
-use super::messages::{MachineDescription, MaintenanceAction, Reply, Request, receive};
+use super::messages::{MachineDescription, MaintenanceAction, Reply, Request, Transfer, receive};
 use super::proof::{image_key, new_code, normalize_code};
 use super::server::{MachineAccess, serve};
 
@@ -30,7 +29,7 @@ fn machine(owner: &OperatorIdentity) -> (SocketAddr, JoinHandle<bool>) {
     let thread = spawn(move || {
         let tls = Arc::new(maintenance_server_config(IdentityKey::generate().self_signed(now())));
         let mut has_acted = false;
-        let act = |_, _: &mut dyn Read| {
+        let act = |_, _: &mut dyn Transfer| {
             has_acted = true;
             Ok("done".to_owned())
         };
@@ -59,6 +58,20 @@ fn a_machine_obeys_the_key_of_its_image_or_its_code_and_nobody_else() {
         let reply =
             open(address, caller).request(MaintenanceAction::Wipe, code, |_| Ok(())).unwrap();
         assert_eq!(matches!(reply, Reply::Refused(_)), !is_admitted, "{reply:?}");
+        assert_eq!(thread.join().unwrap(), is_admitted);
+    }
+}
+
+#[test]
+fn a_backup_needs_the_key_and_the_code() {
+    let (owner, stranger) = (OperatorIdentity::generate(), OperatorIdentity::generate());
+    for (caller, code, is_admitted) in
+        [(&owner, Some(CODE), true), (&owner, None, false), (&stranger, Some(CODE), false)]
+    {
+        let (address, thread) = machine(&owner);
+        open(address, caller)
+            .request(MaintenanceAction::Backup { snapshot: false }, code, |_| Ok(()))
+            .unwrap();
         assert_eq!(thread.join().unwrap(), is_admitted);
     }
 }

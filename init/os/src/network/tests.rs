@@ -58,7 +58,7 @@ fn the_name_of_a_vlan_fits() {
 fn what_the_machine_lacks_is_named_and_changes_no_link() {
     for (interfaces, problem) in [
         ("[{interface: eth7}]", "no interface eth7; it has eth0 (02:00:00:00:00:0a), enx"),
-        ("[{interface: b, bond: {interfaces: [eth0, eth7]}}]", "no interface eth7"),
+        ("[{interface: b, bond: {interfaces: [eth7]}}]", "no interface eth7"),
         ("[{deviceSelector: {driver: e1000}}]", "no interface with e1000"),
         ("[{deviceSelector: {driver: igb}}]", "eth0 and enx02000000000b all have igb"),
     ] {
@@ -66,4 +66,13 @@ fn what_the_machine_lacks_is_named_and_changes_no_link() {
         assert!(found.problems.concat().contains(problem), "{found:?}");
         assert_eq!(found.files, rendered("[]").files);
     }
+}
+
+#[test]
+fn a_bond_outlives_a_member() {
+    let found =
+        rendered("[{interface: b, bond: {interfaces: [eth7, eth0]}, addresses: [10.0.0.2/24]}]");
+    assert!(found.files["10-b.network"].contains("Address=10.0.0.2/24"));
+    assert!(found.files["10-eth0.network"].ends_with("Bond=b\n"));
+    assert!(found.problems.concat().contains("no interface eth7"));
 }

@@ -28,8 +28,11 @@ const HASH_POLICIES: &[&str] = &["layer2", "layer2+3", "layer3+4", "encap2+3", "
 const PROXY_VARIABLES: &[&str] =
     &["http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
-/// Arguments of the kernel that would start other programs than those of the verified root.
-const RESERVED_ARGUMENTS: [&str; 12] = [
+/// Arguments of the kernel that would start other programs than those of the verified root, or prevent a fallback.
+const RESERVED_ARGUMENTS: [&str; 15] = [
+    "sysctl",
+    "panic",
+    "oops",
     "init",
     "rdinit",
     "initrd",

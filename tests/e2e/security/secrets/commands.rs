@@ -42,7 +42,12 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("os logs 127.0.0.1:1", &[4]),
     ("os reboot 127.0.0.1:1", &[4]),
     ("os wipe 127.0.0.1:1 --yes", &[4]),
-    ("os recover-admin 127.0.0.1:1 --public-key ed25519:AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=", &[4]),
+    (
+        "os recover-admin 127.0.0.1:1 --public-key ed25519:AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=",
+        &[4],
+    ),
+    ("os unblock 127.0.0.1:1 --yes", &[4]),
+    ("os backup 127.0.0.1:1 DIR/backup-FORM", &[4]),
     ("discover 127.0.0.1:1", &[0]),
     ("completion bash", &[0]),
     ("config diff", &[0, 2]),

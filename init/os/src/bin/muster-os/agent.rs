@@ -13,7 +13,7 @@ use muster_os::run::{
 use muster_os::stored::{self, MachineDefinition, hardware_name, is_member, token_id};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{entries, guard, hardware, host, install};
-use muster_types::{NodeName, OperatorRole};
+use muster_types::NodeName;
 
 use crate::console::{log, show};
 use crate::listeners;
@@ -30,8 +30,17 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a medium without a configuration waits for an operator, before it starts the installed node.
 const HANDOVER_DELAY: Duration = Duration::from_mins(2);
 
+/// Time after which a member that is not ready opens its maintenance mode. It may be out of its cluster's reach.
+const UNREADY_LIMIT: Duration = Duration::from_mins(10);
+
+/// Time for which a node tries to consent to a new admin. It needs a leader for that.
+const CONSENT_TIMEOUT: Duration = Duration::from_mins(30);
+
 /// Interval at which the console is written again, because the kernel's messages push it away.
 const CONSOLE_INTERVAL: Duration = Duration::from_mins(5);
+
+/// File of this boot that stops `muster-trial.timer`.
+const GUARDED: &str = "guarded";
 
 const LEASES: &str = "/run/systemd/netif/leases";
 
@@ -42,6 +51,7 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(|| listeners::serve(&tcp, &machine));
         scope.spawn(|| listeners::announce(&udp, &machine));
         scope.spawn(|| machine.system.as_ref().map(keep_entries));
+        scope.spawn(consent_to_new_admin);
         let mut shown = (String::new(), started);
         loop {
             advance(&machine, started.elapsed());
@@ -72,8 +82,10 @@ fn keep_entries(system: &SystemDisk) {
         if definition != known {
             (known, arguments) = (definition, guard::wanted_arguments());
         }
-        // Until then, a boot on trial may still give way.
-        if Path::new(STATUS).exists() || !is_member() {
+        if !run_file(GUARDED).exists() && is_guarded(system) {
+            write_file(run_file(GUARDED), "", PRIVATE_MODE).unwrap_or_else(|why| log(&why));
+        }
+        if run_file(GUARDED).exists() {
             let result = guard::synchronize(system.booted, arguments.clone(), is_verified);
             if let Err(why) = &result
                 && result != last
@@ -83,6 +95,21 @@ fn keep_entries(system: &SystemDisk) {
             last = result;
         }
         sleep(INTERVAL);
+    }
+}
+
+/// Returns true once a boot on trial has come far enough. Until then its entries stay, and a timer reboots it.
+fn is_guarded(system: &SystemDisk) -> bool {
+    let status = read_text(STATUS);
+    if !entries::is_trial_boot() {
+        true
+    } else if guard::is_image_on_trial(system.booted) {
+        // `musterd` has spoken, so `muster-init` counts the time.
+        !status.is_empty() && !status.starts_with("has stopped")
+    } else if is_member() {
+        status == "ready"
+    } else {
+        !addresses().is_empty()
     }
 }
 
@@ -114,11 +141,14 @@ fn advance(machine: &Machine, elapsed: Duration) {
             let status = Some(read_text(STATUS)).filter(|status| !status.is_empty());
             let status = status.unwrap_or_else(|| "starts".to_owned());
             // The words of daemon/src/process/service_status.rs.
-            let is_joined = status == "ready" || status.starts_with("has joined");
-            let is_stuck = status.starts_with("has stopped") || status.starts_with("waits for");
-            if is_joined {
-                consent_to_new_admin();
+            if status.starts_with("has joined") {
+                progress.unready_since.get_or_insert(elapsed);
+            } else {
+                progress.unready_since = None;
             }
+            let is_stuck = status.starts_with("has stopped")
+                || status.starts_with("waits for")
+                || progress.unready_since.is_some_and(|since| elapsed > since + UNREADY_LIMIT);
             (status, is_stuck)
         }
     };
@@ -162,8 +192,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     drop(report);
     if !is_member() {
         check_new(&config)?;
-        let admins = config.cluster.operators.iter().filter(|one| one.role == OperatorRole::Admin);
-        machine.update_seed(|seed| seed.operators = admins.map(|admin| admin.key).collect())?;
+        machine.update_seed(|seed| seed.operators = stored::admins(&config))?;
     }
     match &machine.system {
         Some(system) => start(machine, system, &config),
@@ -203,7 +232,11 @@ fn install(machine: &Machine, progress: &Progress, config: &NodeConfig) -> Resul
             "waits for {image} of machine.install.image, which `musterctl apply-config` sends"
         ));
     }
-    let disk = install::choose_here(&config.install)?;
+    let disk = install::choose_here(config)?;
+    // It may have appeared only now.
+    if install::is_installed(&disk) && !progress.is_adopted {
+        return Ok(hand_over(&disk.path));
+    }
     let state = format!("installs itself on {}", disk.summary());
     log(&state);
     machine.report().state = state;
@@ -252,23 +285,34 @@ fn start(machine: &Machine, system: &SystemDisk, config: &NodeConfig) -> Result<
     Ok(Phase::Started)
 }
 
-/// Passes on what `musterctl os recover-admin` has left on the disk, once.
+/// Passes on what `musterctl os recover-admin` has left on the disk.
 fn consent_to_new_admin() {
     let (path, text) =
         (stored::path(stored::NEW_ADMIN), read_text(stored::path(stored::NEW_ADMIN)));
     let Some((key, name)) = text.split_once(' ') else { return };
-    let result = run_program("musterd", &["operator", "reset", &format!("--operator={name}"), key]);
-    let outcome = result.map_or_else(|why| why, |_| "has consented to the new admin".to_owned());
+    let end = Instant::now() + CONSENT_TIMEOUT;
+    let outcome = loop {
+        sleep(5 * INTERVAL);
+        match run_program("musterd", &["operator", "reset", &format!("--operator={name}"), key]) {
+            Ok(_) => break "has consented to the new admin".to_owned(),
+            Err(why) if Instant::now() > end => break why,
+            Err(_) => {}
+        }
+    };
     log(&outcome);
     show(&outcome);
     remove_file(path).unwrap_or_else(|why| log(&why));
 }
 
+fn addresses() -> Vec<String> {
+    let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let own = own.filter(|one| !one.is_loopback() && !one.is_link_local());
+    own.map(|one| format!("{} ({})", one.ip(), one.name)).collect()
+}
+
 fn screen(machine: &Machine) -> String {
     let Report { name, state, is_in_maintenance, .. } = machine.report().clone();
-    let own =
-        if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter(|one| !one.is_loopback());
-    let addresses: Vec<_> = own.map(|one| format!("{} ({})", one.ip(), one.name)).collect();
+    let addresses = addresses();
     let addresses =
         if addresses.is_empty() { "only link-local ones".to_owned() } else { addresses.join(", ") };
     let name = name.map_or_else(|| "none yet".to_owned(), |name| name.to_string());

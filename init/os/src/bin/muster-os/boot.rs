@@ -10,7 +10,7 @@ use muster_files::PRIVATE_MODE;
 use muster_os::paths::{CONFIG, LIVE};
 use muster_os::run::{Attempted as _, mount, names_in, read_text, run, settle, write_file};
 use muster_os::seed::Seed;
-use muster_os::stored::{MachineDefinition, token_id};
+use muster_os::stored::{MachineDefinition, admins, token_id};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, hardware, host};
 
@@ -57,6 +57,10 @@ fn open_disk() -> Result<SystemDisk, String> {
         system.update_seed(|seed| {
             (seed.must_erase, seed.former_token) = (true, config.as_ref().map(token_id))
         })?;
+        // The latest that a worker knows of.
+        if let Some(config) = config.filter(|_| system.seed().has_stale_operators) {
+            system.update_seed(|seed| seed.operators = admins(&config))?;
+        }
         run("umount", &[CONFIG, "/var"])?;
         erase(&system)?;
         if order.starts_with("poweroff") {

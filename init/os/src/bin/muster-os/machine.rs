@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use muster_os::hardware::{self, Disk};
 use muster_os::install::is_installed;
@@ -62,6 +62,8 @@ pub(crate) struct Progress {
     pub(crate) is_attended: bool,
     /// An operator has sent the configuration, so it may replace an installed node.
     pub(crate) is_adopted: bool,
+    /// The time of this run since which the node is a member and not ready.
+    pub(crate) unready_since: Option<Duration>,
     /// The directory with an image that the operator has sent.
     pub(crate) upload: Option<PathBuf>,
 }

@@ -23,6 +23,8 @@ use muster_os::{guard, host};
 use self::console::log;
 use self::machine::power;
 
+const MAX_REASON_LINES: usize = 10;
+
 fn main() -> ExitCode {
     let result = match std::env::args().nth(1).as_deref() {
         _ if !is_muster_os() => Err("this machine does not run Muster OS".to_owned()),
@@ -57,8 +59,13 @@ fn on_stopped() -> Result<(), String> {
         return power("reboot");
     }
     let log = read_text(Path::new(DEFAULT_STATE_DIR).join("log/musterd.log"));
-    let reason = log.lines().last().filter(|line| line.starts_with("musterd: "));
-    let reason = reason.unwrap_or("see `musterctl os logs`");
+    // Lines of the log begin with their time. The last words of a `musterd` that cannot go on do not.
+    let last = log.lines().rev().take_while(|line| !line.starts_with(|c: char| c.is_ascii_digit()));
+    let mut last: Vec<_> = last.take(MAX_REASON_LINES).map(str::trim).collect();
+    last.reverse();
+    let text = last.join(" ");
+    let reason =
+        text.rsplit_once("musterd: ").map_or("see `musterctl os logs`", |(_, reason)| reason);
     write_file(STATUS, format!("has stopped ({status}): {reason}"), PRIVATE_MODE)?;
     // It may have ended during the trial of other settings.
     MachineDefinition::read()

@@ -1,13 +1,14 @@
 //! The requests of an admitted operator.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read as _};
 use std::path::Path;
 
+use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
-use muster_os::maintenance::messages::MaintenanceAction;
+use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::paths::STATUS;
-use muster_os::run::{Attempted as _, mount, remove_file, run, write_file};
+use muster_os::run::{Attempted as _, mount, names_in, read_text, remove_file, run, write_file};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
 use muster_os::{image, install};
@@ -28,13 +29,13 @@ const MAX_LOG: usize = 256 << 10;
 pub(crate) fn carry_out(
     machine: &Machine,
     action: MaintenanceAction,
-    upload: &mut dyn Read,
+    transfer: &mut dyn Transfer,
 ) -> Result<String, String> {
     let mut progress = machine.progress();
     progress.is_attended = true;
     match action {
         MaintenanceAction::Apply { node_file, image_key, image } => {
-            progress.upload = (!image.is_empty()).then(|| receive_image(&image, upload)).transpose()?;
+            progress.upload = (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
             let outcome = apply(&mut progress, node_file)?;
             machine.update_seed(|seed| seed.image_key = Some(image_key))?;
             Ok(outcome)
@@ -59,6 +60,16 @@ pub(crate) fn carry_out(
             progress.phase = Phase::MustReboot("it is to be erased".to_owned());
             Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
         }
+        MaintenanceAction::Unblock => {
+            let markers = ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
+            if !markers.iter().any(|marker| marker.exists()) {
+                return Err("it is neither fenced nor held back for its newer data".to_owned());
+            }
+            markers.iter().try_for_each(remove_file)?;
+            progress.phase = Phase::Preparing;
+            Ok("starts its node".to_owned())
+        }
+        MaintenanceAction::Backup { snapshot } => send_backup(snapshot, transfer),
         MaintenanceAction::RecoverAdmin { key, name } => {
             let disk = installed_disk().filter(|_| is_live());
             let disk = disk.ok_or("it is no medium beside an installed node; boot one without a configuration")?;
@@ -80,16 +91,12 @@ fn apply(progress: &mut Progress, node_file: String) -> Result<String, String> {
     if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
         return Err("it is about to reboot".to_owned());
     }
-    let before = MachineDefinition::read();
-    let definition =
-        MachineDefinition { node_file, cluster: before.map(|one| one.cluster).unwrap_or_default() };
+    // Without the cluster's settings, which may be what keeps it out of reach. A member gets them again, on trial.
+    let definition = MachineDefinition::new(node_file);
     let config = definition.config()?;
     check_new(&config)?;
     let outcome = if is_live() {
-        format!(
-            "installs itself on {}, and reboots",
-            install::choose_here(&config.install)?.summary()
-        )
+        format!("installs itself on {}, and reboots", install::choose_here(&config)?.summary())
     } else if is_member() {
         format!("starts again as {}", config.name)
     } else {
@@ -106,7 +113,7 @@ fn apply(progress: &mut Progress, node_file: String) -> Result<String, String> {
 
 fn receive_image(
     files: &[(String, u64)],
-    upload: &mut dyn Read,
+    upload: &mut dyn Transfer,
 ) -> Result<std::path::PathBuf, String> {
     fs::create_dir_all(UPLOAD).cannot("keep the image")?;
     for (name, size) in files {
@@ -122,4 +129,34 @@ fn receive_image(
         }
     }
     Ok(UPLOAD.into())
+}
+
+/// Returns the newest saved snapshot, or the newest database of etcd.
+fn open_backup(snapshot: bool) -> Result<(u64, File), String> {
+    if !snapshot && !read_text(STATUS).starts_with("has stopped") {
+        return Err(
+            "its etcd may be writing; use `musterctl etcd snapshot`, or --snapshot".to_owned()
+        );
+    }
+    let directory = Path::new(DEFAULT_STATE_DIR).join(if snapshot { "snapshots" } else { "etcd" });
+    let files = names_in(&directory).into_iter().filter_map(|name| match snapshot {
+        true => name.ends_with(".snapshot").then(|| directory.join(name)),
+        false => Some(directory.join(name).join("member/snap/db")),
+    });
+    let opened = files.filter_map(|path| {
+        let file = File::open(path).ok()?;
+        let about = file.metadata().ok()?;
+        Some((about.modified().ok()?, about.len(), file))
+    });
+    let newest = opened.max_by_key(|(modified, ..)| *modified).map(|(_, size, file)| (size, file));
+    newest.ok_or_else(|| format!("it has nothing of etcd in {}", directory.display()))
+}
+
+fn send_backup(snapshot: bool, to: &mut dyn Transfer) -> Result<String, String> {
+    let opened = open_backup(snapshot);
+    to.write_all(&opened.as_ref().map_or(0, |(size, _)| *size).to_be_bytes())
+        .cannot("send the backup")?;
+    let (size, file) = opened?;
+    io::copy(&mut file.take(size), to).cannot("send the backup")?;
+    Ok(format!("has sent {size} bytes, which `musterctl etcd restore` takes"))
 }
