@@ -14,12 +14,16 @@ export PATH=$bin:$PATH
 
 if [[ ! $run ]]; then
   deploy/prerequisites.sh qemu-system-x86 ovmf iproute2
+  # An emulated machine is too slow for unoptimised programs.
+  # shellcheck source=tests/common.sh
+  . tests/common.sh
+  MUSTER_BIN=$bin show prepare_emulation
   as_root=()
   ((EUID == 0)) || as_root=(sudo -H)
   options=(--drivers virtio --no-kubernetes --unsigned)
   [[ -e /dev/kvm ]] || options+=(--emulation)
   build() {
-    show "${as_root[@]}" env MUSTER_BIN="$bin" deploy/os/build.sh --out "$images/$1" --version "$1" "${options[@]}" "${@:2}"
+    show "${as_root[@]}" env PATH="$PATH" MUSTER_BIN=target/emulation deploy/os/build.sh --out "$images/$1" --version "$1" "${options[@]}" "${@:2}"
   }
   build "$first" --formats raw
   build "$good" --formats release
