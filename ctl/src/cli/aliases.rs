@@ -46,6 +46,12 @@ pub(crate) fn translate(mut line: Vec<OsString>) -> Result<Vec<OsString>, &'stat
                 *word = "--mode".into();
             }
         }
+        for (word, text) in line.iter_mut().zip(&texts) {
+            let joined = text.strip_prefix("-m=").or_else(|| text.strip_prefix("-m"));
+            if let Some(mode) = joined.filter(|mode| MODES.contains(mode)) {
+                *word = format!("--mode={mode}").into();
+            }
+        }
     }
     // `-o FILE`, as for a compiler.
     if [["release", "build"], ["os", "image"]].iter().any(|command| words.starts_with(command))
@@ -116,6 +122,8 @@ mod tests {
             ("service -n a etcd", "service status -n a etcd"),
             ("describe node a -o json", "describe a -o json"),
             ("edit mc -m try", "config edit --mode try"),
+            ("patch mc -m=try", "patch mc --mode=try"),
+            ("apply-config -mstaged -f a", "apply-config --mode=staged -f a"),
             ("get mc v1alpha1 -n a", "get machineconfig -n a"),
             ("get links --nodes=a", "interfaces --node=a"),
             ("release build -o a dist --block 1.0.0", "release build dist --block 1.0.0 a"),
@@ -124,6 +132,8 @@ mod tests {
         }
         for own in [
             "describe node",
+            "patch mc -m=trying",
+            "config apply -mtry",
             "service --help",
             "service restrat etcd",
             "operator add a --nodes b",
