@@ -30,6 +30,8 @@ const TRY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Default limit of `--wait`; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
+const INTERFACES: &str = "machine.network.interfaces";
+
 /// Make a file, or a directory of files, the configuration of the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -64,6 +66,9 @@ pub(crate) struct ApplyOptions {
     pub(super) mode: Mode,
     #[command(flatten)]
     pub(super) safety: Safety,
+    /// A command for some nodes changes settings of all.
+    #[arg(skip)]
+    pub(super) is_wider: bool,
 }
 
 /// Options for the steps before and after a change.
@@ -194,7 +199,8 @@ impl Rollback {
     }
 }
 
-/// Sends a new version after a dry run. On a terminal, its removals must be confirmed. Its problems become warnings.
+/// Sends a new version after a dry run. On a terminal, its removals must be confirmed, and so must a change beyond
+/// `--node`. Its problems become warnings.
 pub(super) async fn review_and_apply(
     api: &mut ApiClient,
     files: ConfigFiles,
@@ -204,7 +210,9 @@ pub(super) async fn review_and_apply(
         return Err(ApplyError::NoNodeToReboot);
     }
     if options.dry_run || options.safety.no_preview && options.mode != Mode::Staged {
-        return apply(api, files, options).await;
+        let applied = apply(api, files, options).await?;
+        applied.check_mode(options.mode)?;
+        return Ok(applied);
     }
     let dry_run = ApplyOptions { dry_run: true, ..options.clone() };
     // The dry run waits for silent nodes, for longer than a short --timeout.
@@ -213,16 +221,14 @@ pub(super) async fn review_and_apply(
     let preview = apply(api, files.clone(), &dry_run).await;
     api.set_timeout(timeout);
     let preview = preview?;
-    if options.mode == Mode::Staged
-        && let Some(live) = preview.settings().find(|change| change.is_live())
-    {
-        return Err(ApplyError::NotStaged(live.path.clone()));
-    }
+    preview.check_mode(options.mode)?;
     let mut options = options.clone();
-    if !options.safety.yes && has_terminal() && preview.settings().any(ChangeView::is_removal) {
-        let question =
-            format!("{}\nThis removes settings or parts of them. Apply it?", preview.text());
-        confirm(false, "this removes settings", &question)?;
+    if !options.safety.yes
+        && has_terminal()
+        && let Some(risk) = preview.risk(options.is_wider)
+    {
+        let question = format!("{}\nThis {risk}. Apply it?", preview.text());
+        confirm(false, &format!("this {risk}"), &question)?;
         // The answer counts for what was shown.
         options.if_version = Some(preview.version);
     }
@@ -401,6 +407,22 @@ impl Applied {
         self.changes.iter().flat_map(|group| &group.settings)
     }
 
+    /// Fails if the changes are to be staged, and one takes effect at once.
+    fn check_mode(&self, mode: Mode) -> Result<(), ApplyError> {
+        let live = self.settings().find(|change| mode == Mode::Staged && change.is_live());
+        live.map_or(Ok(()), |live| Err(ApplyError::NotStaged(live.path.clone())))
+    }
+
+    /// Returns the reason to ask before these changes.
+    fn risk(&self, is_wider: bool) -> Option<&'static str> {
+        match (self.settings().any(ChangeView::is_removal), is_wider) {
+            (true, true) => Some("changes all nodes, and removes settings or parts of them"),
+            (true, false) => Some("removes settings or parts of them"),
+            (false, true) => Some("changes all nodes, not only those of --node"),
+            (false, false) => None,
+        }
+    }
+
     /// Shows it, then waits and reboots as the options say. Fails if a dry run has found problems.
     pub(super) async fn finish(
         &self,
@@ -418,8 +440,14 @@ impl Applied {
         }
         if options.safety.wait || options.mode == Mode::Reboot {
             let limit = options.safety.timeout.unwrap_or(WAIT_TIMEOUT);
-            wait_until_applied(api, self.version, limit).await?;
-            out.note(&format!("Every node has applied version {}.", self.version));
+            let (mut only, mut which) = (None, "");
+            if !options.safety.wait {
+                let members = api.selected_members("find the nodes").await?;
+                only = Some(members.into_iter().map(|member| member.name).collect());
+                which = " to reboot";
+            }
+            wait_until_applied(api, self.version, only.as_ref(), limit).await?;
+            out.note(&format!("Every node{which} has applied version {}.", self.version));
         }
         if options.mode == Mode::Reboot {
             PowerCommand::plain_reboot().run(api, out).await?;
@@ -538,6 +566,11 @@ impl Render for Applied {
         if !self.warnings.is_empty() {
             lines.push("Warning: a dry run would have failed for the lines with `!`.".to_owned());
         }
+        if self.settings().any(|change| change.path == INTERFACES && change.before.is_none()) {
+            lines.push(format!(
+                "On Muster OS, {INTERFACES} replaces the whole list of node.yaml, so it must have every interface."
+            ));
+        }
         if !unused_patches.is_empty() {
             lines.push(format!(
                 "No node is selected by the patch at {}.",
@@ -599,5 +632,35 @@ mod tests {
             let change = ChangeView { path: String::new(), before, after, restarts: None };
             assert_eq!(change.is_removal(), is_removal, "{change:?}");
         }
+    }
+
+    fn preview(path: &str, before: Option<&str>) -> Applied {
+        let (before, after) = (before.map(str::to_owned), Some("b".to_owned()));
+        let settings = vec![ChangeView { path: path.to_owned(), before, after, restarts: None }];
+        Applied {
+            version: 1,
+            changed: true,
+            dry_run: true,
+            confirm_within_ms: None,
+            changes: vec![ChangesView { nodes: vec!["a".to_owned()], settings }],
+            unused_patches: Vec::new(),
+            problems: Vec::new(),
+            warnings: Vec::new(),
+            unchecked: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_live_change_is_not_staged_and_one_for_all_nodes_needs_an_answer() {
+        let live = preview("machine.nodeLabels.a", None);
+        assert!(matches!(live.check_mode(Mode::Staged), Err(ApplyError::NotStaged(_))));
+        live.check_mode(Mode::Auto).unwrap();
+        assert_eq!([false, true].map(|is_wider| live.risk(is_wider).is_some()), [false, true]);
+    }
+
+    #[test]
+    fn only_the_first_list_of_interfaces_gets_a_notice() {
+        let has_notice = |before| preview(INTERFACES, before).prose().contains("node.yaml");
+        assert_eq!([None, Some("a")].map(has_notice), [true, false]);
     }
 }

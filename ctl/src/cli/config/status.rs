@@ -13,7 +13,7 @@ use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::watch::Watch;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Printer, Render, or_dash, table};
+use crate::output::{Printer, Render, or_dash, print_notice, table};
 
 /// Remark on a unit that waits for its restart.
 const RESTART_PENDING: &str = "runs with earlier flags until `musterctl config rollout`";
@@ -75,16 +75,25 @@ impl CommandError for WaitError {
     }
 }
 
-/// Waits until every node has made the settings of a version. A unit that waits for its restart is no obstacle.
+/// Removes the problems of settings that only have no effect on the node, and returns a line for each.
+fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
+    let harmless = status.problems.extract_if(.., |one| one.message.starts_with("has no effect"));
+    harmless.map(|one| format!("{}: {}: {}", status.node, one.path, one.message)).collect()
+}
+
+/// Waits until every node, or each of `only`, has made the settings of a version. A unit that waits for its restart is
+/// no obstacle, and a setting without effect gets a warning.
 pub(super) async fn wait_until_applied(
     api: &mut ApiClient,
     version: u64,
+    only: Option<&BTreeSet<String>>,
     limit: Duration,
 ) -> Result<(), CommandFailure> {
     let deadline = Instant::now() + limit;
     api.set_timeout(CALL_TIMEOUT);
     // In a large cluster, one reply may not cover all nodes.
     let mut done = BTreeSet::new();
+    let mut warnings = BTreeSet::new();
     loop {
         let reply = fetch_status(api).await;
         let is_late = Instant::now() >= deadline;
@@ -92,7 +101,10 @@ pub(super) async fn wait_until_applied(
             Err(error) if is_late || error.is_final_answer() => return Err(error.into()),
             Err(_) => {}
             Ok(reply) if reply.version > version => return Err(WaitError::Replaced(version).into()),
-            Ok(reply) => {
+            Ok(mut reply) => {
+                reply.nodes.retain(|node| only.is_none_or(|only| only.contains(&node.node)));
+                let current = reply.nodes.iter_mut().filter(|node| node.version == version);
+                warnings.extend(current.flat_map(take_warnings));
                 let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, version));
                 let (applied, mut left): (Vec<_>, Vec<_>) =
                     nodes.partition(|node| matches!(node.state, "applied" | "restart-pending"));
@@ -100,6 +112,9 @@ pub(super) async fn wait_until_applied(
                 left.retain(|node| !done.contains(&node.node));
                 let lines: Vec<_> = left.iter().map(NodeView::line).collect();
                 if left.is_empty() {
+                    for line in &warnings {
+                        print_notice(line);
+                    }
                     return Ok(());
                 } else if left.iter().any(|node| node.state == "problems") {
                     return Err(WaitError::Problems(version, lines.join("\n")).into());
@@ -264,5 +279,18 @@ mod tests {
         assert_eq!(broken.problems, ["machine.files: why"]);
         let text = StatusView { version: 2, reverted_in_ms: None, nodes: vec![pending] }.text();
         assert_eq!(text.matches("kubelet").count(), 1, "{text}");
+    }
+
+    /// The bug: one such setting made every later `--wait` fail.
+    #[test]
+    fn a_setting_without_effect_is_only_a_warning_of_a_wait() {
+        let idle = "has no effect: this node runs no Kubernetes";
+        for (message, warnings, state) in [(idle, 1, "applied"), ("no such file", 0, "problems")] {
+            let problems =
+                vec![ConfigProblem { path: "a".to_owned(), message: message.to_owned() }];
+            let mut status = NodeConfigStatus { version: 2, problems, ..Default::default() };
+            assert_eq!(take_warnings(&mut status).len(), warnings);
+            assert_eq!(NodeView::new(status, 2).state, state);
+        }
     }
 }
