@@ -146,9 +146,14 @@ fn no_change_of_the_configuration_surprises() {
 
         let staged = "musterctl patch mc -m staged -p 'machine: {nodeLabels: {a: b}}'";
         ensure!(shell(&cluster, staged)?.failure(1)?.contains("cannot be staged"));
+        let joined = "musterctl patch mc -m=staged --dry-run -p 'machine: {nodeLabels: {a: b}}'";
+        ensure!(shell(&cluster, joined)?.failure(1)?.contains("cannot be staged"));
+        let idle = "musterctl patch mc --wait -p 'machine: {time: {servers: [127.0.0.1]}}'";
+        let idle = shell(&cluster, idle)?;
+        ensure!(idle.code == Some(0) && idle.err.contains("has no effect"), "{idle:?}");
         let reboot = "musterctl patch mc -n worker-1 -m reboot -p 'machine: {nodeLabels: {a: b}}'";
         let reboot = shell(&cluster, reboot)?.failure(1)?;
-        ensure!(reboot.contains("Every node has applied") && reboot.contains("driver"), "{reboot}");
+        ensure!(reboot.contains("to reboot has applied") && reboot.contains("driver"), "{reboot}");
         write(&cluster, "bad.yaml", "machine: {sysctls: {net.ipv4.none: 1}}")?;
         let warned = shell(&cluster, "musterctl config apply -f bad.yaml")?.success()?;
         ensure!(warned.contains("! worker-1: net/ipv4/none"), "{warned}");

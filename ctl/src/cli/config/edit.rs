@@ -11,11 +11,12 @@ use tokio::process::Command;
 
 use super::apply::{ApplyOptions, review_and_apply};
 use super::fetch::{Secrets, fetch};
+use super::talos::inherit::overridden;
 use super::talos::merge::yaml;
 use super::{files, machine};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
-use crate::output::Printer;
+use crate::output::{Printer, print_notice};
 use crate::signals::{SIGINT, TerminationSignals};
 
 /// First lines of a configuration without files.
@@ -118,6 +119,11 @@ impl Edit {
             Err(error) => return Err(kept(directory, error.to_string(), error.exit_code()).into()),
         };
         debug_assert!(ClusterConfig::parse(&edited).is_ok(), "it was checked");
+        if targets.is_empty() {
+            for line in overridden(&before, &edited) {
+                print_notice(&line);
+            }
+        }
         let applied = tokio::select! {
             biased;
             signal = signals.next() => {

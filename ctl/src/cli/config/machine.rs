@@ -17,6 +17,7 @@ use super::apply::{ApplyOptions, review_and_apply};
 use super::patch::{base, checked};
 use super::talos::documents::role_of;
 use super::talos::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
+use super::talos::inherit::{kept_items, overlay, overridden, still_inherited};
 use super::talos::layer::{Layer, LayerError, apply_layers};
 use super::talos::merge::{difference, merge, yaml};
 use super::talos::settings::{self, nest};
@@ -108,6 +109,9 @@ pub(crate) async fn apply_to_members(
     for line in lines(&change.findings, NOT_CONVERTED) {
         print_notice(&format!("not applied: {line}"));
     }
+    for line in &change.kept {
+        print_notice(line);
+    }
     change.send(api, &options, out).await
 }
 
@@ -161,11 +165,19 @@ struct DraftVersion<'a> {
     findings: Vec<Finding>,
     /// A document for some nodes has changed the section `cluster`.
     is_wider: bool,
+    /// Lines about the items in `cluster` that stay although the document lacks them.
+    kept: BTreeSet<String>,
 }
 
 impl<'a> DraftVersion<'a> {
     fn of(before: &'a ConfigFiles) -> Self {
-        Self { before, files: before.clone(), findings: Vec::new(), is_wider: false }
+        Self {
+            before,
+            files: before.clone(),
+            findings: Vec::new(),
+            is_wider: false,
+            kept: BTreeSet::new(),
+        }
     }
 
     /// Patches the documents of these nodes; without any, the one of all nodes.
@@ -212,7 +224,8 @@ impl<'a> DraftVersion<'a> {
         Ok(())
     }
 
-    /// Replaces the patches of these nodes. The section `cluster` only gains values.
+    /// Replaces the patches of these nodes. The section `cluster` only gains values. A field that Muster lacks is left
+    /// out; any other loss fails, because it would remove the stored setting.
     fn replace(&mut self, targets: &[ConfiguredNode], layers: &[&Layer]) -> Result<(), LayerError> {
         let mut document = stored(&json!({}));
         apply_layers(&mut document, layers, &mut self.findings);
@@ -220,14 +233,36 @@ impl<'a> DraftVersion<'a> {
         for target in targets {
             let mut root = document.clone();
             target.take_identity(&mut root, &mut self.findings);
-            let new = nest(json!({}), &settings::convert(root, &mut self.findings));
-            self.set_patch(target, new.get("machine").map(|own| json!({"machine": own})))?;
-            let before = target.settings(self.before).effective;
-            let mut after = stored(&before);
-            merge(&mut after, stored(&new), &mut self.findings);
-            self.set_cluster(&before, &after.json())?;
+            let NodeDocument { mut effective, inherited } = target.settings(self.before);
+            take_releases(&mut root, &mut effective, &mut self.findings);
+            let fields = settings::convert(root, &mut self.findings);
+            self.reject_mistakes(fields.is_empty())?;
+            let new = nest(json!({}), &fields);
+            let base = still_inherited(&inherited["machine"], &effective["machine"], "");
+            let own = json!({"machine": overlay(&base, &new["machine"], "")});
+            self.set_patch(target, difference(&json!({"machine": inherited["machine"]}), &own))?;
+            if let Some(cluster) = new.get("cluster") {
+                let mut after = stored(&effective["cluster"]);
+                merge(&mut after, stored(cluster), &mut self.findings);
+                let after = after.json();
+                self.kept.extend(kept_items(&after, cluster, "cluster"));
+                self.set_cluster(&effective, &json!({"cluster": after}))?;
+            }
         }
         Ok(())
+    }
+
+    fn reject_mistakes(&self, is_empty: bool) -> Result<(), LayerError> {
+        let mut mistakes = self.findings.clone();
+        mistakes.retain(|one| !one.is_unknown);
+        let mut refusal = lines(&mistakes, NOT_CONVERTED);
+        if refusal.is_empty() && is_empty {
+            refusal = lines(&self.findings, NOT_CONVERTED);
+            refusal.push(
+                "no field is a setting of Muster\ntry: musterctl get machineconfig".to_owned(),
+            );
+        }
+        if refusal.is_empty() { Ok(()) } else { Err(LayerError::Invalid(refusal.join("\n"))) }
     }
 
     fn set_patch(
@@ -263,6 +298,9 @@ impl<'a> DraftVersion<'a> {
 
     fn finish(self) -> Result<ConfigFiles, CommandFailure> {
         let files = checked(self.files)?;
+        for line in overridden(self.before, &files) {
+            print_notice(&line);
+        }
         if self.is_wider {
             print_notice(
                 "the section `cluster` is the same for all nodes, so its change is not limited to --node",
@@ -277,12 +315,24 @@ impl<'a> DraftVersion<'a> {
         options: &ApplyOptions,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        let options = &ApplyOptions { is_wider: self.is_wider, ..options.clone() };
         review_and_apply(api, self.finish()?, options).await?.finish(api, options, out).await
     }
 }
 
 fn stored(document: &Value) -> SourceNode {
     SourceNode::new(&SourcePlace { file: "the cluster".into(), ..SourcePlace::default() }, document)
+}
+
+/// Removes `cluster.releases` from both, and reports a difference: an old document would trust revoked keys again.
+fn take_releases(root: &mut SourceNode, current: &mut Value, findings: &mut Vec<Finding>) {
+    let trusted = current["cluster"].as_object_mut().and_then(|cluster| cluster.remove("releases"));
+    if let Some(given) = root.take("cluster.releases").filter(|given| !given.is_empty())
+        && difference(&trusted.unwrap_or_default(), &given.json()).is_some()
+    {
+        let why = "it differs from the cluster's; remove it here, and change it with `musterctl config patch`";
+        findings.push(Finding::new(&given.place, NOT_CONVERTED, why));
+    }
 }
 
 fn reject_patches(root: &SourceNode) -> Result<(), LayerError> {
@@ -366,18 +416,75 @@ mod tests {
     #[test]
     fn a_document_replaces_the_patch_of_its_node_and_the_rest_is_named() {
         let (first, _) = change(&shared(), "apply", &["a", "b"], "machine: {nodeLabels: {old: x}}");
-        let text = "machine:\n  type: controlplane\n  nodeLabels: {new: x}\n  udev: {rules: [a]}\n";
+        let text = "machine:\n  type: worker\n  nodeLabels: {new: x}\n  udev: {rules: [a]}\n";
         let (files, lost) = change(&first, "apply", &["a"], text);
         let labels =
             ["a", "b"].map(|node| target(node).document(&files)["machine"]["nodeLabels"].clone());
         assert_eq!(labels, [json!({"new": "x"}), json!({"old": "x"})]);
         assert_eq!(paths(&files, "a"), ["/a"]);
-        let expected = [
-            "f:2: machine.type: it is worker on a, and a member cannot change it",
-            "f:4: machine.udev.rules: Muster has no such setting",
-        ];
-        assert_eq!(lost, expected);
+        assert_eq!(lost, ["f:4: machine.udev.rules: Muster has no such setting"]);
         let shown = yaml(&target("a").document(&files));
         assert_eq!(change(&files, "apply", &["a"], &shown), (files, vec![]));
+    }
+
+    fn refusal(before: &ConfigFiles, text: &str) -> String {
+        let layer = Layer::parse("f", text).unwrap();
+        DraftVersion::of(before).replace(&[target("a")], &[&layer]).unwrap_err().to_string()
+    }
+
+    /// The bug: these values were dropped, and the stored ones with them.
+    #[test]
+    fn a_document_with_a_bad_value_or_without_a_setting_is_refused() {
+        let redacted = yaml(&target("a").document(&muster_config::redact(&shared())));
+        for (text, words) in [
+            (redacted.as_str(), "is redacted"),
+            (
+                "machine: {nodeLabels: {a: b}, network: {interfaces: [{interface: eth0, addresses: [10.0.0/24]}]}}",
+                "machine.network.interfaces",
+            ),
+            ("machine: {type: controlplane, nodeLabels: {a: b}}", "a member cannot change it"),
+            ("services: {web: {image: a}}", "no field is a setting"),
+        ] {
+            let refusal = refusal(&shared(), text);
+            assert!(refusal.contains(words), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_document_cannot_change_the_keys_of_releases() {
+        let key = "ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH";
+        let text = format!("cluster: {{releases: {{keys: ['{key}']}}}}");
+        let trusting: ConfigFiles = [("cluster.yaml".to_owned(), text)].into();
+        let shown = yaml(&target("a").document(&trusting));
+        let (layer, mut same) = (Layer::parse("f", &shown).unwrap(), DraftVersion::of(&trusting));
+        same.replace(&[target("a")], &[&layer]).unwrap();
+        assert_eq!((&same.files, same.is_wider, same.kept.len()), (&trusting, false, 0));
+        assert!(refusal(&shared(), &shown).contains("cluster.releases: it differs"));
+    }
+
+    #[test]
+    fn a_round_trip_pins_nothing_and_keeps_deletions() {
+        let deletion = "machine: {sysctls: {vm.a: {$patch: delete}}}";
+        let of_file = "machine: {files: [{path: /a, $patch: delete}]}";
+        for (patch, own) in [
+            (deletion, json!({"sysctls": {"vm.a": null}, "nodeLabels": {"a": "b"}})),
+            (of_file, json!({"files": [], "nodeLabels": {"a": "b"}})),
+        ] {
+            let (first, _) = change(&shared(), "patch", &["a"], patch);
+            let mut document = target("a").document(&first);
+            document["machine"]["nodeLabels"] = json!({"a": "b"});
+            let (files, _) = change(&first, "apply", &["a"], &yaml(&document));
+            assert_eq!(shared_document(&files)["patches"][0]["patch"], json!({"machine": own}));
+        }
+    }
+
+    #[test]
+    fn a_document_keeps_the_shared_items_that_it_does_not_mention() {
+        let with = |path: &str| format!("machine: {{files: [{{path: {path}, content: new}}]}}");
+        let (first, _) = change(&shared(), "apply", &["a"], &with("/b"));
+        assert_eq!(paths(&first, "a"), ["/a", "/b"]);
+        let (second, _) = change(&first, "apply", &["a"], &with("/a"));
+        let files = &target("a").document(&second)["machine"]["files"];
+        assert_eq!(*files, json!([{"path": "/a", "content": "new"}]));
     }
 }

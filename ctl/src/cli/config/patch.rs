@@ -9,6 +9,7 @@ use muster_types::ConfigFiles;
 use super::apply::{ApplyOptions, review_and_apply};
 use super::fetch::{Secrets, fetch};
 use super::files::{self, BLANK_REMOVES, ConfigInputError, read_text};
+use super::talos::inherit::overridden;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
 use crate::output::{Printer, print_notice};
@@ -74,11 +75,16 @@ pub(super) async fn patched(
     patches: &[String],
     options: ApplyOptions,
 ) -> Result<(ConfigFiles, ApplyOptions), CommandFailure> {
-    let (mut files, options) = base(api, options).await?;
+    let (before, options) = base(api, options).await?;
+    let mut files = before.clone();
     for patch in patches {
         files = merge_patch(&files, patch).map_err(PatchError)?;
     }
-    Ok((checked(files)?, options))
+    let files = checked(files)?;
+    for line in overridden(&before, &files) {
+        print_notice(&line);
+    }
+    Ok((files, options))
 }
 
 /// Returns the files that a change begins with, and options that fail if another version comes between.

@@ -116,7 +116,7 @@ pub(crate) fn as_patches(
     if !conversion.convert(kind) && MOVED.iter().all(|(known, ..)| *known != kind) {
         let is_vip = kind.ends_with("VIPConfig");
         let why = if is_vip { NO_SHARED_ADDRESS } else { "Muster has no such document" };
-        findings.push(Finding::new(&document.place, NOT_CONVERTED, why));
+        findings.push(Finding::unknown(&document.place, why));
         return Vec::new();
     }
     let Conversion { mut left, patches, .. } = conversion;
@@ -137,7 +137,7 @@ fn report_rest(node: &SourceNode, findings: &mut Vec<Finding>) {
         _ if node.is_empty() => {}
         SourceValue::Map(pairs) => pairs.iter().for_each(|(_, child)| report_rest(child, findings)),
         SourceValue::List(items) => items.iter().for_each(|item| report_rest(item, findings)),
-        _ => findings.push(Finding::new(&node.place, NOT_CONVERTED, "Muster has no such setting")),
+        _ => findings.push(Finding::unknown(&node.place, "Muster has no such setting")),
     }
 }
 
@@ -274,10 +274,10 @@ impl Conversion<'_> {
     }
 
     fn disk(&mut self) {
-        let path = "provisioning.diskSelector.match";
-        let Some(condition) = self.left.at(path) else { return };
-        let Some((field, value)) = equality(condition, &DISK_CONDITIONS) else { return };
-        self.left.take(path);
+        let Some(condition) = self.left.take("provisioning.diskSelector.match") else { return };
+        // Any other condition stays as a selector that Muster lacks, so that no other disk takes its place.
+        let (field, value) =
+            equality(&condition, &DISK_CONDITIONS).unwrap_or(("diskSelector.match", condition));
         self.put(&format!("machine.install.{field}"), Some(value));
     }
 

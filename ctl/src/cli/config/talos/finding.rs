@@ -17,12 +17,27 @@ pub(crate) struct Finding {
     pub(crate) path: String,
     pub(crate) result: &'static str,
     pub(crate) remark: String,
+    /// Muster lacks the field, so no stored setting depends on it.
+    #[serde(skip)]
+    pub(crate) is_unknown: bool,
 }
 
 impl Finding {
     pub(crate) fn new(place: &SourcePlace, result: &'static str, remark: &str) -> Self {
         let SourcePlace { file, line, path } = place.clone();
-        Self { file: file.to_string(), line, path, result, remark: remark.to_owned() }
+        Self {
+            file: file.to_string(),
+            line,
+            path,
+            result,
+            remark: remark.to_owned(),
+            is_unknown: false,
+        }
+    }
+
+    /// Returns the finding for a field or a document that the configuration lacks.
+    pub(crate) fn unknown(place: &SourcePlace, remark: &str) -> Self {
+        Self { is_unknown: true, ..Self::new(place, NOT_CONVERTED, remark) }
     }
 
     /// Returns the finding for the place of a converted value, or for the reason against it.

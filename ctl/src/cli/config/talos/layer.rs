@@ -217,8 +217,8 @@ mod tests {
             with(r#"disk.dev_path == "/dev/vda""#).0["machine"]["install"]["disk"],
             "/dev/vda"
         );
-        let (root, findings) = with(r#"disk.model == "a" && disk.serial == "b""#);
-        assert_eq!((root, findings.len()), (json!({}), 1));
+        let both = r#"disk.model == "a" && disk.serial == "b""#;
+        assert_eq!(with(both).0["machine"]["install"], json!({"diskSelector": {"match": both}}));
     }
 
     #[test]

@@ -27,6 +27,11 @@ const IDENTITIES: [(&str, &[&str]); 6] = [
     ("modules", &["name"]),
 ];
 
+/// Returns the keys that identify an item of the list with this key.
+pub(super) fn identity_keys(list: &str) -> &'static [&'static str] {
+    IDENTITIES.iter().find(|(name, _)| *name == list).map_or(&[], |(_, keys)| keys)
+}
+
 pub(crate) fn is_deletion(node: &SourceNode) -> bool {
     node.at(DIRECTIVE).and_then(SourceNode::text) == Some("delete")
 }
@@ -101,8 +106,7 @@ fn merge_item(
         }
         return;
     }
-    let identity = IDENTITIES.iter().filter(|(name, _)| *name == list).flat_map(|(_, keys)| *keys);
-    let same = items.iter().position(|item| identity.clone().any(|key| agree(item, key)));
+    let same = items.iter().position(|item| identity_keys(list).iter().any(|key| agree(item, key)));
     let value = change.json();
     match same {
         Some(at) => merge_at(&mut items[at], change, "", findings),

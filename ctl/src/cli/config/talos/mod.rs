@@ -2,6 +2,7 @@
 
 pub(super) mod documents;
 pub(super) mod finding;
+pub(super) mod inherit;
 pub(super) mod layer;
 pub(super) mod merge;
 pub(super) mod settings;

@@ -38,6 +38,8 @@ const RENAMED_IN_NODE_FILE: [&str; 4] = [
 /// Directories whose files only the services of Talos read.
 const TALOS_DIRECTORIES: [&str; 2] = ["/etc/cri/", "/var/cri/"];
 
+const DISK_SELECTOR: &str = "machine.install.diskSelector";
+
 /// Returns the document that has these values.
 pub(crate) fn nest(mut root: Value, fields: &Fields) -> Value {
     for (path, value) in fields {
@@ -51,7 +53,16 @@ pub(crate) fn convert(mut root: SourceNode, findings: &mut Vec<Finding>) -> Fiel
     if let Some(patches) = root.take("patches") {
         findings.push(Finding::new(&patches.place, NOT_CONVERTED, "Talos has no such field"));
     }
+    let has_selector = root.at(DISK_SELECTOR).is_some_and(|selector| !selector.is_empty());
     reduce(&mut root, findings);
+    let is_valid = |one: &SourceNode| set(&mut Fields::new(), DISK_SELECTOR, one.json()).is_ok();
+    if has_selector && !root.at(DISK_SELECTOR).is_some_and(is_valid) {
+        let why = "Talos takes the disk of diskSelector, which is not converted; another disk could be erased";
+        for path in ["machine.install.disk", "machine.install.wipe"] {
+            findings
+                .extend(root.take(path).map(|node| Finding::new(&node.place, NOT_CONVERTED, why)));
+        }
+    }
     let mut fields = Fields::new();
     collect(&root, "", &mut fields, findings);
     fields
@@ -200,7 +211,7 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
         None if key == "image" => "Muster runs installed programs; see --kubernetes",
         None => "Muster has no such setting",
     };
-    findings.push(Finding::new(&node.place, NOT_CONVERTED, remark));
+    findings.push(Finding::unknown(&node.place, remark));
 }
 
 /// Converts each key of a table and each item of a list alone, so that one mistake costs no other.
@@ -276,5 +287,35 @@ fn read_booleans(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(read_booleans),
         Value::Object(pairs) => pairs.values_mut().for_each(read_booleans),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::config::talos::layer::{Layer, apply_layers};
+
+    /// The bug: Muster would have erased `/dev/sda`, which Talos leaves alone.
+    #[test]
+    fn a_lost_selector_takes_the_disk_and_the_wipe_with_it() {
+        let document = "{kind: UnattendedInstallConfig, provisioning: {diskSelector: {match: disk.rotational}}}";
+        for (more, is_kept) in [
+            ("machine: {install: {diskSelector: {type: nvme}}}", false),
+            ("machine: {install: {diskSelector: {busPath: /pci0, model: a}}}", false),
+            ("machine: {install: {diskSelector: {size: large}}}", false),
+            (document, false),
+            ("machine: {install: {diskSelector: {model: a}}}", true),
+            ("machine: {install: {diskSelector: {}}}", true),
+        ] {
+            let text = format!("machine: {{install: {{disk: /dev/sda, wipe: true}}}}\n---\n{more}");
+            let mut root = SourceNode::new(&muster_config::SourcePlace::default(), &json!({}));
+            let mut findings = Vec::new();
+            apply_layers(&mut root, &[&Layer::parse("f", &text).unwrap()], &mut findings);
+            let fields = convert(root, &mut findings);
+            for path in ["machine.install.disk", "machine.install.wipe"] {
+                let is_reported = findings.iter().any(|one| one.path == path && one.is_loss());
+                assert_eq!((fields.contains_key(path), is_reported), (is_kept, !is_kept), "{more}");
+            }
+        }
     }
 }
