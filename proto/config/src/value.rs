@@ -258,7 +258,7 @@ pub(super) const REDACTED: &str = "REDACTED";
 
 /// Rejects the text that stands for a secret. Else a configuration that was read without its secrets and
 /// applied again would replace them.
-fn not_redacted(text: &str) -> Result<(), String> {
+pub(super) fn not_redacted(text: &str) -> Result<(), String> {
     if text.trim_end() == REDACTED {
         return Err("is redacted; `musterctl config get --show-secrets` has the value".to_owned());
     }

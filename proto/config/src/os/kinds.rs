@@ -96,8 +96,9 @@ pub(crate) static PROXY_VARIABLE: Kind<String> =
     Kind::text(["variable", "variables"], "^[A-Za-z_]+$", |text| among(text, PROXY_VARIABLES));
 
 /// A URL may have a password, so no message repeats it. Talos users write lists with spaces.
-pub(crate) static PROXY_VALUE: Kind<String> =
-    Kind::scalar(["value", "values"], |text| word(&text.replace(", ", ",")));
+pub(crate) static PROXY_VALUE: Kind<String> = Kind::scalar(["value", "values"], |text| {
+    value::not_redacted(text).and_then(|()| word(&text.replace(", ", ",")))
+});
 
 pub(crate) static SIZE: Kind<u64> = Kind::scalar(["size", "sizes"], |text| {
     parse_size(text).ok_or_else(|| format!("{} is not a size such as 100GB or 2TiB", quoted(text)))
