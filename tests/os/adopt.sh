@@ -9,6 +9,7 @@ musterctl init lab --control-planes 1
 
 say 'a machine without a configuration boots from the network, and is found'
 musterctl os image --from "$(built first efi)" -o adopt.efi
+chmod 0644 adopt.efi
 truncate -s 8G 1.disk && truncate -s 1G small.disk
 echo 'old data' | dd of=1.disk conv=notrunc status=none
 power_on 1 -drive 'if=none,id=small,format=raw,file=small.disk' -device virtio-blk-pci,drive=small,serial=small

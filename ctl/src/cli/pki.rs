@@ -53,11 +53,10 @@ pub(crate) struct Rotate {
 #[command(after_help = "Examples:\n  \
     musterctl rotate-ca\n  \
     musterctl rotate-ca --dry-run=false --kubernetes=false    the same as `pki rotate machine`")]
-#[command(
-    mut_arg("dry_run", on_by_default),
-    mut_arg("talos", on_by_default),
-    mut_arg("kubernetes", on_by_default)
-)]
+#[command(mut_args(|arg| match arg.get_id().as_str() {
+    "dry_run" | "talos" | "kubernetes" => on_by_default(arg),
+    _ => arg,
+}))]
 pub(crate) struct RotateCa {
     /// Rotate the CA of the nodes and the operator API
     #[arg(long)]

@@ -62,8 +62,8 @@ pub struct HostSettings {
     status: StatusReader,
     /// A worker's way to the control plane.
     source: WorkerConfigSource,
-    /// The admins as they were last written to the disk; `None` on a worker.
-    recorded_admins: Option<Option<Vec<OperatorKey>>>,
+    /// The admins as they were last written to the disk. A worker knows none.
+    recorded_admins: Option<Vec<OperatorKey>>,
 }
 
 async fn blocking<T: Send + 'static>(
@@ -161,10 +161,11 @@ impl HostSettings {
                 .map(|one| one.public_key)
                 .collect::<Vec<_>>()
         });
+        let admins = admins.unwrap_or_default();
         if self.recorded_admins.as_ref() == Some(&admins) {
             return Ok(());
         }
-        let known = admins.clone().filter(|admins| !admins.is_empty());
+        let known = Some(admins.clone()).filter(|admins| !admins.is_empty());
         blocking(move || {
             SystemDisk::find()?.update_seed(|seed| {
                 seed.has_stale_operators = known.is_none();

@@ -33,10 +33,10 @@ pub(super) async fn all_logs(
     encoder: Arc<LineEncoder>,
     queue: Arc<LineQueue>,
 ) {
-    let (mut followed, mut tasks) = (BTreeSet::new(), JoinSet::new());
+    let (mut known, mut tasks) = (BTreeSet::new(), JoinSet::new());
     loop {
         for (unit, log) in node_calls.unit_logs() {
-            if followed.insert(unit) {
+            if known.insert(unit) {
                 let follower = LogFollower {
                     unit,
                     log,

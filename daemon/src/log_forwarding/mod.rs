@@ -47,8 +47,8 @@ impl LogForwarder {
             for (to, encoding) in &wanted.log_destinations {
                 running.entry(to.clone()).or_insert_with(|| self.start(to, encoding));
             }
-            let states = running.iter().map(|(to, one)| (to.clone(), Arc::clone(&one.status)));
-            self.status.set_log_destinations(states.collect());
+            let current = running.iter().map(|(to, one)| (to.clone(), Arc::clone(&one.status)));
+            self.status.set_log_destinations(current.collect());
             status.wait_until(|node| node.config.telemetry != wanted).await;
         }
     }

@@ -38,7 +38,7 @@ pub(super) async fn run(to: &LogEndpoint, queue: &LineQueue) {
         let Err(error) = send_on_new_socket(to, queue).await else { continue };
         // Only the first failure is logged: each line of the log is one more to send.
         if queue.status.problem.send_replace(Some(error.to_string())).is_none() {
-            warn!(destination = %to, reason = %error, "cannot send logs; retrying");
+            warn!(destination = %to, error = muster_types::error::chain(&error), "cannot send logs; retrying");
         }
         sleep(RETRY_DELAY).await;
     }

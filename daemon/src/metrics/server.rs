@@ -126,7 +126,7 @@ impl MetricsServer {
                     return listener;
                 }
                 Err(error) if is_news => {
-                    warn!(%address, error = chain(&error), "cannot listen for Prometheus; retrying")
+                    warn!(%address, error = chain(&error), "cannot listen for Prometheus; retrying");
                 }
                 Err(_) => {}
             }

@@ -86,7 +86,7 @@ fn partition(directory: &Path, name: &str) -> Option<Partition> {
     let directory = directory.join(name);
     let (number, mut known) =
         (read_text(directory.join("partition")).parse().ok()?, properties(&directory));
-    // The kernel knows the name before udev has seen the partition.
+    // The kernel knows the name before udev does, except of a partition that was added in this boot.
     let event = read_text(directory.join("uevent"));
     let name_in_table = event.lines().find_map(|line| line.strip_prefix("PARTNAME="));
     let mut take = |key| known.remove(key).unwrap_or_default();
@@ -94,7 +94,7 @@ fn partition(directory: &Path, name: &str) -> Option<Partition> {
         path: format!("/dev/{name}"),
         number,
         bytes: bytes_of(&directory),
-        name: name_in_table.unwrap_or_default().to_owned(),
+        name: name_in_table.map_or_else(|| take("ID_PART_ENTRY_NAME"), str::to_owned),
         uuid: take("ID_PART_ENTRY_UUID"),
         file_system: take("ID_FS_TYPE"),
         label: take("ID_FS_LABEL"),

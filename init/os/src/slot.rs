@@ -38,10 +38,10 @@ pub fn check_room(system: &SystemDisk, sizes: [u64; 3]) -> Result<(), String> {
     let esp = rustix::fs::statvfs(ESP).cannot("inspect the EFI system partition")?;
     let free = (esp.f_bavail * esp.f_frsize).saturating_sub(ESP_RESERVE);
     let rooms = [("root", root.bytes), ("hash tree", verity.bytes), ("kernel", free)];
-    match rooms.into_iter().zip(sizes).find(|((_, room), size)| size > room) {
+    match rooms.into_iter().zip(sizes).find(|((_, available), size)| size > available) {
         None => Ok(()),
-        Some(((what, room), size)) => Err(format!(
-            "the image is too large: its {what} has {size} bytes, and this disk has room for {room}; build a smaller \
+        Some(((what, available), size)) => Err(format!(
+            "the image is too large: its {what} has {size} bytes, and this disk has room for {available}; build a smaller \
              one, or install the machine again"
         )),
     }

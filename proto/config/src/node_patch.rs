@@ -124,8 +124,8 @@ fn replace_lines(
         }
     }
     if let Some(new) = new {
-        let list = YamlNode { line: 0, value: Value::List(vec![new.clone()]) };
-        lines.insert(end, write::block(&list, indent));
+        let added = YamlNode { line: 0, value: Value::List(vec![new.clone()]) };
+        lines.insert(end, write::block(&added, indent));
     }
     Some(lines.concat())
 }

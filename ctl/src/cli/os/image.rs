@@ -9,6 +9,7 @@ use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
 use muster_os::maintenance::proof::image_key;
 use muster_os::seed::Seed;
 use muster_os::stored::{check_for_os, hardware_name};
+use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -110,7 +111,7 @@ impl Image {
             operators: operator
                 .iter()
                 .filter(|_| config.is_none())
-                .map(|own| own.public_key())
+                .map(OperatorIdentity::public_key)
                 .collect(),
             // Anybody on the network can fetch a file for PXE.
             image_key: operator.as_ref().filter(|_| !self.worker && ending != "efi").map(image_key),

@@ -1,4 +1,4 @@
-//! Finds OVMF by the descriptors that distributions install with it (QEMU's `docs/interop/firmware.json`).
+//! Finds OVMF by the descriptors that distributions install with it (QEMU's `firmware.json`).
 
 use std::fs;
 use std::path::PathBuf;

@@ -109,7 +109,7 @@ impl MemberRuntime {
                 stop.cancelled().await;
             }
             Some(Ok((joined_as, membership))) => {
-                self.run_member(joined_as, membership, fatal_sender, stop).await;
+                Box::pin(self.run_member(joined_as, membership, fatal_sender, stop)).await;
             }
         }
         warm_up.wait().await;
@@ -259,7 +259,6 @@ impl MemberRuntime {
         };
         let gossip = self.gossip(&mut member_tasks);
         self.watch_membership(&mut member_tasks, &gossip);
-        let trust = self.trust_store.trust();
         let me = (self.me(), self.node_calls.disruptions.instance);
         let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
         member_tasks.tasks.spawn("instance", shown);

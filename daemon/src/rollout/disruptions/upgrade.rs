@@ -355,7 +355,7 @@ impl NodeUpgrader {
             super::kubernetes::check_upgrade((&self.paths, &self.releases), &release, node).await?;
         }
         if let Some(image) = image {
-            let version = image.etcd.parse().map_err(|_| "the image names no version of etcd")?;
+            let version = image.etcd.parse().map_err(|()| "the image names no version of etcd")?;
             return self.check_etcd_version(version);
         }
         if manifest.component(ETCD).is_none() {

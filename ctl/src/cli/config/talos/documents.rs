@@ -156,7 +156,7 @@ impl Conversion<'_> {
                 self.link(kind);
             }
             "LinkAliasConfig" => {
-                self.take_if("selector.match", |found| equality(found, &LINK_CONDITIONS).is_some())
+                self.take_if("selector.match", |found| equality(found, &LINK_CONDITIONS).is_some());
             }
             "HostnameConfig" => self.take_if("auto", |_| true),
             "ResolverConfig" => {

@@ -50,8 +50,8 @@ pub(super) fn header(model: &Model, width: u16) -> Lines {
     let stale = model.members.stale_for(model.intervals().lists, model.now);
     if model.status.value.is_some() {
         let ready = model.rows.iter().filter(|row| row.state == NodeState::Ready).count();
-        let style = if ready == model.rows.len() { GOOD } else { WARNING };
-        title.push(span(format!("{ready}/{} nodes ready  ", model.rows.len()), style));
+        let color = if ready == model.rows.len() { GOOD } else { WARNING };
+        title.push(span(format!("{ready}/{} nodes ready  ", model.rows.len()), color));
     }
     if !members.leader.is_empty() {
         title.push(plain(format!("leader {}  ", members.leader)));

@@ -44,8 +44,8 @@ pub(super) fn draw(model: &Model, frame: &mut Frame<'_>, area: Rect) -> Extent {
         let steps = u64::from(inner.height) * 8;
         let bar = |value: u64| (value.saturating_mul(steps) / top).max(1);
         let bars: Vec<u64> = values.into_iter().map(|value| value.map_or(0, bar)).collect();
-        let style = if stale.is_some() { DIM } else { ACCENT };
-        frame.render_widget(Sparkline::default().data(bars).max(steps).style(style), inner);
+        let color = if stale.is_some() { DIM } else { ACCENT };
+        frame.render_widget(Sparkline::default().data(bars).max(steps).style(color), inner);
     }
     let (height, last) =
         (usize::from(for_units.height.saturating_sub(2)), units.len().saturating_sub(1));
@@ -176,7 +176,7 @@ fn processes(
     let mut listed: Vec<_> = all.filter(|process| filter.matches(&process.command)).collect();
     match model.navigation.order {
         Order::Usual | Order::Cpu => {
-            listed.sort_by_key(|one| Reverse((one.cpu_permille, one.memory)))
+            listed.sort_by_key(|one| Reverse((one.cpu_permille, one.memory)));
         }
         Order::Memory => listed.sort_by_key(|one| Reverse(one.memory)),
         Order::Name => listed.sort_by_key(|one| &one.command),

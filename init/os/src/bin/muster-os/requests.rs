@@ -140,7 +140,10 @@ fn open_backup(snapshot: bool) -> Result<(u64, File), String> {
     }
     let directory = Path::new(DEFAULT_STATE_DIR).join(if snapshot { "snapshots" } else { "etcd" });
     let files = names_in(&directory).into_iter().filter_map(|name| match snapshot {
-        true => name.ends_with(".snapshot").then(|| directory.join(name)),
+        true => Path::new(&name)
+            .extension()
+            .is_some_and(|ending| ending == "db")
+            .then(|| directory.join(name)),
         false => Some(directory.join(name).join("member/snap/db")),
     });
     let opened = files.filter_map(|path| {
