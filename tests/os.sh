@@ -4,10 +4,10 @@
 #   tests/os.sh [PART]...
 #
 #   image        no shell in it, its size, and two equal builds
-#   cluster      three machines from one image: network changes, an upgrade under load, rollback, reset
-#   fallback     images that are refused or do not boot, a power cut while a slot is written, a damaged slot
+#   cluster      three machines from one image: network changes, an upgrade under load, reset
+#   fallback     images that are refused or do not boot, a power cut while a slot is written, rollback, a damaged slot
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
-#   adopt        maintenance mode over PXE, a stranger, bad configurations, machine.install.image
+#   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
 #
 # MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in

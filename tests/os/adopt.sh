@@ -1,18 +1,18 @@
 # shellcheck shell=bash
+# shellcheck disable=SC2154 # variables of os.sh
 # The part `adopt` of tests/os.sh.
 
-# shellcheck disable=SC2154 # of os.sh
-start_network --enable-tftp --tftp-root="$work" --dhcp-boot=adopt.efi
+start_network
 MUSTER_CONFIG=$work/stranger musterctl init other --control-planes 1
 stranger() { MUSTER_CONFIG=$work/stranger musterctl "$@"; }
 musterctl init lab --control-planes 1
 
-say 'a machine without a configuration boots from the network, and is found'
+say 'a machine without a configuration boots the file for PXE, and is found'
 musterctl os image --from "$(built first efi)" -o adopt.efi
-chmod 0644 adopt.efi
 truncate -s 8G 1.disk && truncate -s 1G small.disk
 echo 'old data' | dd of=1.disk conv=notrunc status=none
-power_on 1 -drive 'if=none,id=small,format=raw,file=small.disk' -device virtio-blk-pci,drive=small,serial=small
+# An emulator takes minutes to fetch it by TFTP.
+power_on 1 -kernel adopt.efi -no-reboot -drive 'if=none,id=small,format=raw,file=small.disk' -device virtio-blk-pci,drive=small,serial=small
 shows 1 'addresses +10\.99\.0\.11'
 eventually 60 prints '10\.99\.0\.11 .*/dev/vdb 8.*system-1.*enp0s3 52:54:00:00:00:01 +waits for a configuration' stranger discover
 
@@ -44,10 +44,20 @@ refuses 'not trusted' with "$install"
 say 'the owner adopts it, with another image to install'
 musterctl release sign second.release --key lab/release.key >/dev/null
 prints 'installs itself on /dev/vdb' with "$install"
+eventually 1200 test ! -e 1.pid
+power_on 1
 shows 1 'state +ready'
 healthy
 runs cp-1 2
 prints ' lab\.test=1' ctl read /proc/cmdline -n cp-1
+
+say 'modules need a reboot, which is a rollout'
+patch=(config patch -p 'machine: {kernel: {modules: [{name: nbd, parameters: [nbds_max=3]}]}, install: {extraKernelArgs: [lab.test=2]}}')
+prints 'needs a reboot' ctl "${patch[@]}" --dry-run
+ctl "${patch[@]}"
+ctl config rollout --allow-outage --watch --settle 5s --deadline 20m
+prints ' lab\.test=2' ctl read /proc/cmdline -n cp-1
+prints '^3$' ctl read /sys/module/nbd/parameters/nbds_max -n cp-1
 
 say 'without a usable state it answers, and can be erased'
 cut_power 1

@@ -83,19 +83,6 @@ prints '^cp-2 .*10\.99\.0\.12' ctl members
 prints 'bond0.*52:54:00:00:00:02' ctl interfaces -n cp-2
 prints 'is to boot slot b' ctl logs journal --previous --grep 'is to boot' -n cp-1
 
-say "a machine's arguments and modules need a reboot, and a rollback returns to the first image"
-cat >>config.yaml <<'YAML'
-  - match: {name: cp-2}
-    patch: {machine: {install: {extraKernelArgs: [lab.test=1]}, kernel: {modules: [{name: nbd, parameters: [nbds_max=3]}]}}}
-YAML
-prints 'needs a reboot' ctl config apply -f config.yaml --dry-run
-ctl config apply -f config.yaml --yes
-ctl config rollout --watch --settle 5s --deadline 20m
-prints ' lab\.test=1' ctl read /proc/cmdline -n cp-2
-prints '^3$' ctl read /sys/module/nbd/parameters/nbds_max -n cp-2
-ctl rollback -n cp-1 --watch --settle 5s --deadline 20m
-runs cp-1 1
-
 say "a worker's medium has no secret of the control plane"
 token=$(sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml)
 ctl os image --config lab/node.yaml --worker --from "$(built first efi)" -o worker.efi

@@ -88,6 +88,12 @@ eventually 1200 prints 'finished' ctl rollout status
 cut_power upgrade
 runs cp-1 2
 
+say 'a rollback, and the upgrade again'
+ctl rollback --allow-outage --watch --settle 5s --deadline 20m
+runs cp-1 1
+upgrade "$(built second release)"
+runs cp-1 2
+
 say 'a slot that is damaged later'
 eventually 120 prints 'muster-[0-9]+\+3\.conf' ctl ls /boot/loader/entries -n cp-1
 cut_power 1

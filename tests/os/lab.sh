@@ -45,7 +45,7 @@ start_network() {
 # Adds a port to the bridge, and the options of its network card to `card`: name, MAC address.
 add_card() {
   ip link show "$1" &>/dev/null || { ip tuntap add "$1" mode tap && ip link set "$1" master lab up; }
-  card+=(-netdev "tap,id=$1,ifname=$1,script=no,downscript=no" -device "virtio-net-pci,netdev=$1,mac=$2,romfile=,bootindex=9")
+  card+=(-netdev "tap,id=$1,ifname=$1,script=no,downscript=no" -device "virtio-net-pci,netdev=$1,mac=$2,romfile=")
 }
 
 # Starts machine N. Its disk is $work/N.disk. Arguments: N, further options of QEMU.
