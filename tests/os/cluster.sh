@@ -43,7 +43,7 @@ refuses 'allows files only in' ctl config patch --dry-run -p 'machine: {files: [
 refuses 'has no interface eth9' ctl config patch --dry-run -p 'machine: {network: {interfaces: [{interface: eth9}]}}'
 
 say 'a change that cuts a node off reverts by itself'
-sed '/name: cp-1/{n;s/dhcp: true/addresses: [192.0.2.1\/24]/}' config.yaml >cut.yaml
+sed '/name: cp-1/{n;s/dhcp: true.*/addresses: [192.0.2.1\/24]}]}}}/}' config.yaml >cut.yaml
 ctl config apply -f cut.yaml --yes
 shows 1 '192\.0\.2\.1'
 reports() { grep -q "$1" < <(musterctl config status 2>&1); }

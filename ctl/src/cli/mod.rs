@@ -505,7 +505,8 @@ mod tests {
                 let words = parts.flat_map(|(part, is_quoted)| {
                     if is_quoted { vec![part] } else { part.split_whitespace().collect() }
                 });
-                let parsed = Cli::try_parse_from(["musterctl"].into_iter().chain(words));
+                let words = ["musterctl"].into_iter().chain(words).map(OsString::from);
+                let parsed = Cli::try_parse_from(translate(words.collect()).unwrap());
                 assert!(
                     parsed.is_ok() || line.contains('…') || line.contains("PUBLIC"),
                     "{line}: {}",

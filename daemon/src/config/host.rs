@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use super::source::WorkerConfigSource;
 use crate::health::status::StatusReader;
+use crate::process::service_status::ServiceStatus;
 
 /// Time for networkd to carry a change out. Until then, the old settings may still answer.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -116,10 +117,11 @@ impl HostSettings {
     }
 
     async fn change(&self, cluster: Option<HostConfig>) -> Result<(), String> {
+        let was_ready = is_ready();
         let Some((wanted, is_risky)) = blocking(move || begin(cluster)).await? else {
             return Ok(());
         };
-        let is_kept = !is_risky || self.survives_trial().await;
+        let is_kept = !is_risky || self.survives_trial(was_ready).await;
         blocking(move || {
             let stored =
                 if is_kept { wanted.store() } else { stored::write(REVERTED, &wanted.digest()) };
@@ -129,7 +131,8 @@ impl HostSettings {
         if is_kept { Ok(()) } else { Err(WAS_REVERTED.to_owned()) }
     }
 
-    async fn survives_trial(&self) -> bool {
+    /// Raft may find another way to its quorum where etcd finds none, so a node that was ready must be so again.
+    async fn survives_trial(&self, was_ready: bool) -> bool {
         info!("the network has changed; it is reverted unless the node stays in contact");
         let end = Instant::now() + TRIAL;
         sleep(SETTLE).await;
@@ -144,7 +147,7 @@ impl HostSettings {
                 // It has its quorum without a network.
                 Some(_) => OPERATOR_CALLS.load(Ordering::Relaxed) != calls,
             };
-            if has_contact {
+            if has_contact && (is_ready() || !was_ready) {
                 return true;
             }
         }
@@ -178,6 +181,10 @@ impl HostSettings {
         self.recorded_admins = Some(admins);
         Ok(())
     }
+}
+
+fn is_ready() -> bool {
+    ServiceStatus::read(&read_text(paths::STATUS)) == Some(ServiceStatus::Ready)
 }
 
 fn read_stored() -> Result<MachineDefinition, String> {
