@@ -93,7 +93,12 @@ fn a_number_is_converted_as_it_is_written() {
         machine.own["machine.nodeLabels"],
         serde_json::json!({"a": "010", "b": "0x1f", "c": "1.10", "d": 8, "e": "010", "f": "True"})
     );
-    assert!(machine.findings.iter().any(|one| one.is_loss() && one.path.rsplit('.').next() == Some("g")));
+    assert!(
+        machine
+            .findings
+            .iter()
+            .any(|one| one.is_loss() && one.path.rsplit('.').next() == Some("g"))
+    );
 }
 
 #[test]
