@@ -48,13 +48,13 @@ cleanup() {
 # Waits until the node is healthy, and fails unless it runs this release.
 expect_release() {
   show musterctl health --wait --timeout 15m
-  show musterctl version
-  [[ $(musterctl version) == *"release $1"* ]] || fail "the node does not run $1"
+  show musterctl version --timeout 3m
+  [[ $(musterctl version --timeout 3m) == *"release $1"* ]] || fail "the node does not run $1"
 }
 
 # The only control-plane node cannot reboot without an outage.
 upgrade() {
-  show musterctl upgrade --image "$images/$1/muster-os-amd64.release" --sign --allow-outage --settle 5s --deadline 15m
+  show musterctl upgrade --image "$images/$1/muster-os-amd64.release" --sign --allow-outage --settle 5s --deadline 15m --timeout 3m
 }
 
 if [[ $check ]]; then
@@ -79,7 +79,7 @@ printf '\nThe kernel of the next image panics. The machine returns to the slot b
 if upgrade "$broken"; then fail 'a broken image was accepted'; fi
 show grep -a -m 1 'Kernel panic' "$console" || fail 'the broken image was never booted'
 expect_release "$good"
-show musterctl rollout abort
+show musterctl rollout abort --timeout 3m
 
 if [[ $check ]]; then
   show musterctl cluster destroy "$name"

@@ -63,8 +63,6 @@ say 'without a usable state it answers, and can be erased'
 cut_power 1
 state=$(sfdisk --json 1.disk | jq '.partitiontable.partitions[7].start')
 dd if=/dev/zero of=1.disk seek="$state" count=4096 conv=notrunc status=none
-# Its backup too, from which e2fsck would repair it.
-dd if=/dev/zero of=1.disk seek=$((state + 262144)) count=8 conv=notrunc status=none
 forget_console 1
 power_on 1
 shows 1 'has no usable state'

@@ -86,17 +86,19 @@ prints 'is to boot slot b' ctl logs journal --previous --grep 'is to boot' -n cp
 say "a worker's medium has no secret of the control plane"
 token=$(sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml)
 ctl os image --config lab/node.yaml --worker --from "$(built first efi)" -o worker.efi
-[[ $(grep -caF "$token" worker.efi) == 0 ]]
+[[ $(grep -czaF "$token" worker.efi) == 0 ]]
 prints 'a medium of Muster OS' ctl token list
 
 say 'a reset leaves no key on the disk, and the machine in maintenance mode'
-secrets() { grep -caF -e "$token" -e "$(sed -n 2p etcd-key)" 3.disk; }
-ctl read /var/lib/muster/etcd/tls/peer.key -n "$third" >etcd-key
+secrets() { LC_ALL=C grep -czaF -e "$token" -e "$(sed -n 2p etcd-key)" 3.disk; }
+ctl read /var/lib/muster/etcd/tls/peer.pem -n "$third" | sed -n '/BEGIN PRIVATE KEY/,$p' >etcd-key
+[[ -s etcd-key ]]
 (($(secrets) >= 2))
 forget_console 3
 ctl reset "$third" --yes --watch --settle 5s --deadline 20m
 shows 3 'waits for a configuration'
 [[ $(secrets) == 0 ]]
-musterctl apply-config --nodes 10.99.0.13 --file lab/node.yaml
+forget_console 3
+eventually 300 musterctl apply-config --nodes 10.99.0.13 --file lab/node.yaml
 shows 3 'state +ready'
 healthy --members 3

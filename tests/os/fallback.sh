@@ -9,12 +9,14 @@ mkdir shell
 printf '%s\r\n' 'setvar LoaderEntryDefault -guid 4a67b082-0a4c-41cf-b6c7-440b29bb8c4f -nv -bs -rt =L"muster-*" =0000' \
   'dmpstore -all LoaderEntryDefault' 'reset -s' >shell/startup.nsh
 cp /usr/share/OVMF/OVMF_VARS_4M.fd 1.vars
-qemu-system-x86_64 -machine q35 -nodefaults -display none -serial file:shell.log -drive if=virtio,readonly=on,file=fat:shell \
+timeout 5m qemu-system-x86_64 -machine q35 -nodefaults -display none -serial file:shell.log -drive if=virtio,readonly=on,file=fat:shell \
   -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd -drive if=pflash,format=raw,file=1.vars
 grep -aq 'm\.u\.s\.t\.e\.r' shell.log
 power_on 1
 shows 1 'state +ready'
 healthy
+variables=$(ctl ls /sys/firmware/efi/efivars -n cp-1)
+[[ $variables == *LoaderDevicePartUUID* && $variables != *LoaderEntryDefault* ]]
 
 upgrade() { ctl upgrade --image "$1" --sign --allow-outage --settle 5s --deadline "${2:-20m}"; }
 
@@ -40,6 +42,8 @@ booted=$(boot_id cp-1)
 refuses 'not signed|no signature' ctl upgrade --image "$(built second release)" --allow-outage
 repack large 'truncate -s 33M os-verity'
 refuses 'too large' upgrade changed.release
+# A node that answers late refuses only within the rollout.
+ctl rollout abort
 repack etcd "jq '.etcd = \"3.6.5\"' os >new && mv new os"
 refuses 'add --upgrade-etcd' upgrade changed.release
 # The header of a program for arm64.
@@ -76,8 +80,10 @@ falls_back offline 'os\.6 .slot b' 'confirm' 1m
 say 'a power cut while the slot is written'
 slot_b=$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[4].start') * 512))
 tar -xf "$(built second release)" os-root
+# The image before may begin with the same bytes.
+head -c 65536 /dev/zero | dd of=1.disk oflag=seek_bytes seek=$slot_b conv=notrunc status=none
 begin_upgrade "$(built second release)"
-until cmp -s -n 65536 -i "0:$slot_b" os-root 1.disk; do kill -0 $! && sleep 0.05; done
+promptly 600 cmp -s -n 65536 -i "0:$slot_b" os-root 1.disk
 cut_power 1
 [[ $(sfdisk --part-uuid 1.disk 5 | tr -d - | tr A-F a-f) != "$(jq -r '.rootHash[:32]' "$(built second json)")" ]] ||
   fail 'the power was cut too late'
@@ -95,7 +101,8 @@ upgrade "$(built second release)"
 runs cp-1 2
 
 say 'a slot that is damaged later'
-eventually 120 prints 'muster-[0-9]+\+3\.conf' ctl ls /boot/loader/entries -n cp-1
+has_all_tries() { [[ $(ctl ls /boot/loader/entries -n cp-1 | grep -c '+3\.conf') == 2 ]]; }
+eventually 120 has_all_tries
 cut_power 1
 head -c 65536 /dev/zero | dd of=1.disk oflag=seek_bytes seek=$((slot_b + 65536)) conv=notrunc status=none
 forget_console 1

@@ -13,7 +13,8 @@ stick=(-device qemu-xhci -drive 'if=none,id=stick,format=raw,file=lab.iso' -devi
 say 'a power cut during the installation leaves no node'
 power_on 1 "${stick[@]}"
 shows 1 'installs itself on /dev/vda'
-until (($(stat -c %b 1.disk) > 20000)); do sleep 0.05; done
+is_written() { (($(stat -c %b 1.disk) > 20000)); }
+promptly 600 is_written
 cut_power 1
 refuses 'does not contain a recognized partition table' sfdisk --dump 1.disk
 
@@ -27,8 +28,7 @@ healthy
 id=$(ctl members -o json | jq -er '.members[0].id')
 
 say 'the stick boots again, and another disk takes the name /dev/vda: the node stays'
-monitor 1 system_powerdown >/dev/null
-eventually 300 test ! -e 1.pid
+power_off 1
 forget_console 1
 truncate -s 8G other.disk
 rm 1.vars
@@ -39,9 +39,8 @@ healthy
 [[ $(ctl members -o json | jq -er '.members[0].id') == "$id" && $(stat -c %b other.disk) == 0 ]]
 
 say 'a fenced node stops, gives its data only for key and code, and is unblocked'
-cut_power 1
+power_off 1
 start=$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[7].start') * 512))
-e2fsck -p "1.disk?offset=$start" || (($? == 1))
 debugfs -w -R 'write /dev/null /lib/muster/fenced' "1.disk?offset=$start"
 forget_console 1
 power_on 1

@@ -10,9 +10,12 @@ eventually() {
   local until=$((SECONDS + $1))
   until "${@:2}" &>"$work/last"; do
     ((SECONDS < until)) || { cat "$work/last" && fail "not within $1 s: ${*:2}"; }
-    sleep 2
+    sleep "${pause:-2}"
   done
 }
+
+# The same, for a moment that must not be missed.
+promptly() { pause=0.05 eventually "$@"; }
 
 # Succeeds if a command succeeds and prints this pattern.
 prints() {
@@ -82,12 +85,18 @@ end_part() {
   stop_lab
   if (($1)); then
     mkdir -p "$repository/target/reports/os-$2"
-    find "$work" -name '*.console' -print -exec tail -n 12 {} \; -exec cp -t "$repository/target/reports/os-$2" {} +
+    find "$work" \( -name '*.console' -o -name '*.log' \) -print -exec tail -n 12 {} \; -exec cp -t "$repository/target/reports/os-$2" {} +
   fi
   rm -rf "$work"
 }
 
 monitor() { socat - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r'; }
+
+# Presses the power button.
+power_off() {
+  monitor "$1" system_powerdown >/dev/null
+  eventually 300 test ! -e "$work/$1.pid"
+}
 
 console() { tr -d '\r' <"$work/$1.console"; }
 

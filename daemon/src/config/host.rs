@@ -11,11 +11,12 @@ use muster_os::run::{read_text, remove_file};
 use muster_os::stored::{self, MachineDefinition, REVERTED};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, paths};
-use muster_types::{ConfigVersion, NodeId, OperatorKey, OperatorRole};
+use muster_types::{NodeId, OperatorKey, OperatorRole};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::network_hold::NetworkHold;
 use super::source::WorkerConfigSource;
 use crate::health::status::StatusReader;
 use crate::process::service_status::ServiceStatus;
@@ -25,9 +26,6 @@ const SETTLE: Duration = Duration::from_secs(10);
 
 /// Time after which a change that has not led to contact is reverted. LACP and STP may take half of it.
 const TRIAL: Duration = Duration::from_mins(1);
-
-/// Time for the trial of another node, with its return.
-const TURN: Duration = Duration::from_secs(100);
 
 /// Time limit of one attempt at contact, and the pause after it.
 const PROBE: Duration = Duration::from_secs(2);
@@ -81,19 +79,11 @@ impl HostSettings {
     }
 
     /// Applies the settings of the cluster, if they are known, and a pending `node.yaml`. A trial takes up to a minute.
-    pub(super) async fn converge(
-        &mut self,
-        cluster: Option<(ConfigVersion, HostConfig)>,
-    ) -> HostOutcome {
+    pub(super) async fn converge(&mut self, cluster: Option<HostConfig>) -> HostOutcome {
         if let Err(why) = self.record_admins().await {
             warn!(why, "cannot record the admins for the maintenance mode");
         }
-        if let Some((version, settings)) = cluster.clone()
-            && blocking(move || is_due_for_trial(settings)).await == Ok(true)
-        {
-            self.wait_for_turn(version).await;
-        }
-        let changed = self.change(cluster.map(|(_, settings)| settings)).await;
+        let changed = self.change(cluster).await;
         let mut outcome = blocking(apply_stored).await.unwrap_or_else(|why| HostOutcome {
             problems: [("machine".to_owned(), why)].into(),
             needs_reboot: false,
@@ -102,33 +92,39 @@ impl HostSettings {
         outcome
     }
 
-    /// Lets the control-plane nodes change their networks in the order of their ids, so that the others keep the quorum.
-    /// A node reports a version once its trial is over. One that is down is waited for no longer than a trial can take.
-    async fn wait_for_turn(&self, version: ConfigVersion) {
-        let Some(group) = self.status.group() else { return };
-        let earlier: Vec<_> =
-            group.state().control_plane_ids().into_iter().take_while(|id| *id != self.me).collect();
-        let end = Instant::now() + TURN * u32::try_from(earlier.len()).unwrap_or(1);
-        let is_behind =
-            |id| group.state().member(id).is_some_and(|member| member.config_version < version);
-        while Instant::now() < end && earlier.iter().any(is_behind) {
-            sleep(PROBE).await;
-        }
-    }
-
     async fn change(&self, cluster: Option<HostConfig>) -> Result<(), String> {
-        let was_ready = is_ready();
-        let Some((wanted, is_risky)) = blocking(move || begin(cluster)).await? else {
+        let Some((wanted, changes_network)) = blocking(move || plan(cluster)).await? else {
             return Ok(());
         };
-        let is_kept = !is_risky || self.survives_trial(was_ready).await;
+        let hold = match self.status.group().filter(|_| changes_network) {
+            Some(group) => NetworkHold::take(group, self.me, is_ready).await?,
+            None => None,
+        };
+        let result = self.try_out(wanted).await;
+        // After a failure the node may still be cut off, so its hold is left to expire.
+        if let (Some(hold), Ok(())) = (hold, &result) {
+            hold.leave().await;
+        }
+        result
+    }
+
+    async fn try_out(&self, wanted: MachineDefinition) -> Result<(), String> {
+        let (was_ready, tried) = (is_ready(), wanted.clone());
+        let is_kept = match blocking(move || host::apply_live(&tried.config()?.host)).await {
+            Ok(is_risky) => Ok(!is_risky || self.survives_trial(was_ready).await),
+            Err(why) => Err(why),
+        };
         blocking(move || {
-            let stored =
-                if is_kept { wanted.store() } else { stored::write(REVERTED, &wanted.digest()) };
+            let stored = is_kept.and_then(|is_kept| {
+                if is_kept {
+                    return wanted.store();
+                }
+                stored::write(REVERTED, &wanted.digest())?;
+                Err(WAS_REVERTED.to_owned())
+            });
             forget_pending(&wanted).and(stored)
         })
-        .await?;
-        if is_kept { Ok(()) } else { Err(WAS_REVERTED.to_owned()) }
+        .await
     }
 
     /// Raft may find another way to its quorum where etcd finds none, so a node that was ready must be so again.
@@ -191,16 +187,8 @@ fn read_stored() -> Result<MachineDefinition, String> {
     MachineDefinition::read().ok_or_else(|| "cannot read node.yaml".to_owned())
 }
 
-fn is_due_for_trial(cluster: HostConfig) -> Result<bool, String> {
-    let stored = read_stored()?;
-    let wanted = MachineDefinition { cluster, ..stored.clone() };
-    Ok(wanted != stored
-        && read_text(stored::path(REVERTED)) != wanted.digest()
-        && host::changes_network(&stored.config()?.host, &wanted.config()?.host))
-}
-
-/// Applies what differs from the stored settings. Returns it, and whether it may have cut the node off.
-fn begin(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>, String> {
+/// Returns the definition that is to replace the stored one, and whether its network differs.
+fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>, String> {
     let stored = read_stored()?;
     let wanted = MachineDefinition {
         node_file: std::fs::read_to_string(pending_node_file())
@@ -210,16 +198,17 @@ fn begin(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)
     if wanted == stored {
         return remove_file(stored::path(REVERTED)).map(|()| None);
     }
-    let begun = wanted.config().and_then(|config| {
+    let checked = wanted.config().and_then(|config| {
         if read_text(stored::path(REVERTED)) == wanted.digest() {
             return Err(WAS_REVERTED.to_owned());
         }
-        host::network_problem(&config.host).map_or_else(|| host::apply_live(&config.host), Err)
+        host::network_problem(&config.host).map_or(Ok(config.host), Err)
     });
-    if begun.is_err() {
+    if checked.is_err() {
         forget_pending(&wanted)?;
     }
-    Ok(Some((wanted, begun?)))
+    let changes_network = host::changes_network(&stored.config()?.host, &checked?);
+    Ok(Some((wanted, changes_network)))
 }
 
 /// Leaves a file that has arrived since.

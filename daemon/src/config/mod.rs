@@ -3,6 +3,7 @@
 
 pub mod agreed;
 pub mod host;
+mod network_hold;
 pub mod settings;
 pub mod source;
 pub mod trial;

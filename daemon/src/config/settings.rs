@@ -120,7 +120,7 @@ impl SettingsController {
         let Some(host) = &mut self.host else { return BTreeMap::new() };
         let own = current.and_then(|current| {
             let settings = agreed::of_files(&current.files).ok()?.settings(&self.name, self.role);
-            Some((ConfigVersion(current.version), settings.host))
+            Some(settings.host)
         });
         let outcome = host.converge(own).await;
         status.needs_reboot = outcome.needs_reboot;

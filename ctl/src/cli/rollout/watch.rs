@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Looks in a row after which a machine that does not answer counts as off.
 const SILENT_LOOKS: u32 = 3;
 
-/// Time for which the cluster may not answer: the default deadline of a node.
+/// Time for which the cluster may not answer, unless a node has a longer deadline.
 const OUTAGE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The state in which a command has succeeded.
@@ -58,6 +58,11 @@ pub(crate) async fn list_rollouts(api: &mut ApiClient) -> Result<ListRolloutsRep
     .await
 }
 
+fn outage_timeout(rollout: Option<&Rollout>) -> Duration {
+    let options = rollout.and_then(|rollout| rollout.options.as_ref());
+    OUTAGE_TIMEOUT.max(Duration::from_millis(options.map_or(0, |options| options.deadline_ms)))
+}
+
 /// Shows the rollout that was `started`, or else the last one, until it is over or paused. No node may answer for a
 /// while: during an election, or while the only one restarts.
 pub(super) async fn follow(
@@ -72,8 +77,9 @@ pub(super) async fn follow(
         let reply = match list_rollouts(api).await {
             Err(error)
                 if error.is_transient()
-                    && failing_since
-                        .is_none_or(|since: Instant| since.elapsed() < OUTAGE_TIMEOUT) =>
+                    && failing_since.is_none_or(|since: Instant| {
+                        since.elapsed() < outage_timeout(first.as_ref())
+                    }) =>
             {
                 out.begin_repetition();
                 let text = format!("{}; trying again", summary(&error));

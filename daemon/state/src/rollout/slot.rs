@@ -180,6 +180,7 @@ impl ClusterState {
             SlotOperation::Restart { .. } => ("restarting", "restart"),
             SlotOperation::Defragment => ("defragmenting", "defragmentation"),
             SlotOperation::Remove => ("removing", "unfinished removal"),
+            SlotOperation::ChangeNetwork => ("changing the network of", "change of network"),
         };
         if hold.phase != HoldPhase::Away {
             return format!("{by} is {verb} the {unit} of {name} (`musterctl audit`)");

@@ -7,10 +7,16 @@ const ETCD: &str = "etcd";
 /// An operator's disruption of one node outside of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SlotOperation {
-    Stop { unit: String },
-    Restart { unit: String },
+    Stop {
+        unit: String,
+    },
+    Restart {
+        unit: String,
+    },
     Defragment,
     Remove,
+    /// The node tries other network settings, which may cut it off.
+    ChangeNetwork,
 }
 
 impl SlotOperation {
@@ -18,7 +24,7 @@ impl SlotOperation {
     pub fn unit(&self) -> &str {
         match self {
             Self::Stop { unit } | Self::Restart { unit } => unit,
-            Self::Defragment | Self::Remove => ETCD,
+            Self::Defragment | Self::Remove | Self::ChangeNetwork => ETCD,
         }
     }
 

@@ -233,7 +233,9 @@ impl Model {
             (Progress::Over, _) => None,
             _ if world.members[at] == Member::Stopping => None,
             (_, SlotOperation::Stop { .. }) => self.change(over, advance(HoldPhase::Away)),
-            (_, SlotOperation::Restart { .. }) => self.change(over, advance(HoldPhase::Returning)),
+            (_, SlotOperation::Restart { .. } | SlotOperation::ChangeNetwork) => {
+                self.change(over, advance(HoldPhase::Returning))
+            }
             (_, SlotOperation::Defragment) => self.change(over, free).filter(|_| world.answers(at)),
             (_, SlotOperation::Remove) => self.remove(over, at, by(ADMIN)),
         }

@@ -87,8 +87,13 @@ fn leave_stopped(replica: &mut TestReplica, node: u8) {
 
 #[test]
 fn a_call_that_acts_excludes_all_other_nodes_even_by_force() {
-    let operations =
-        [stop("etcd"), restart("kubelet"), SlotOperation::Defragment, SlotOperation::Remove];
+    let operations = [
+        stop("etcd"),
+        restart("kubelet"),
+        SlotOperation::Defragment,
+        SlotOperation::Remove,
+        SlotOperation::ChangeNetwork,
+    ];
     for first in &operations {
         let mut replica = cluster(5);
         replica.done(take(1, 1, first.clone(), false));

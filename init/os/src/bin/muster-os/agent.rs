@@ -18,8 +18,8 @@ use muster_types::NodeName;
 use crate::console::{log, show};
 use crate::listeners;
 use crate::machine::{
-    CONFIG_PROBLEM, Machine, Phase, Progress, Report, STORAGE_PROBLEM, installed_disk, is_live,
-    power, run_file,
+    CONFIG_PROBLEM, GUARDED, Machine, Phase, Progress, Report, STORAGE_PROBLEM, installed_disk,
+    is_live, power, run_file,
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -38,9 +38,6 @@ const CONSENT_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Interval at which the console is written again, because the kernel's messages push it away.
 const CONSOLE_INTERVAL: Duration = Duration::from_mins(5);
-
-/// File of this boot that stops `muster-trial.timer`.
-const GUARDED: &str = "guarded";
 
 const LEASES: &str = "/run/systemd/netif/leases";
 
@@ -131,6 +128,8 @@ fn advance(machine: &Machine, elapsed: Duration) {
         progress.phase = Phase::MustReboot(format!("gives up what it has booted: {why}"));
     }
     if let Phase::MustReboot(why) = progress.phase.clone() {
+        // The reboot ends this process at once.
+        announce(machine, format!("reboots: {why}"));
         progress.phase = power("reboot").map_or_else(Phase::Failed, |()| Phase::Rebooting(why));
     }
     let (state, is_in_maintenance) = match &progress.phase {
@@ -158,6 +157,13 @@ fn advance(machine: &Machine, elapsed: Duration) {
         log(&state);
     }
     (report.state, report.is_in_maintenance) = (state, is_in_maintenance);
+}
+
+/// Shows a state before the step that it names.
+fn announce(machine: &Machine, state: String) {
+    log(&state);
+    machine.report().state = state;
+    show(&screen(machine));
 }
 
 /// Returns the next phase, or what the machine waits for.
@@ -237,10 +243,7 @@ fn install(machine: &Machine, progress: &Progress, config: &NodeConfig) -> Resul
     if install::is_installed(&disk) && !progress.is_adopted {
         return Ok(hand_over(&disk.path));
     }
-    let state = format!("installs itself on {}", disk.summary());
-    log(&state);
-    machine.report().state = state;
-    show(&screen(machine));
+    announce(machine, format!("installs itself on {}", disk.summary()));
     let installed = install::install(&disk, progress.upload.as_deref(), config, &machine.seed());
     Ok(installed.map_or_else(
         |why| Phase::Failed(format!("cannot install itself: {why}")),

@@ -55,7 +55,7 @@ fn open_disk() -> Result<SystemDisk, String> {
     if let Ok(order) = fs::read_to_string(Path::new(DEFAULT_STATE_DIR).join("reset")) {
         let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
         system.update_seed(|seed| {
-            (seed.must_erase, seed.former_token) = (true, config.as_ref().map(token_id))
+            (seed.must_erase, seed.former_token) = (true, config.as_ref().map(token_id));
         })?;
         // The latest that a worker knows of.
         if let Some(config) = config.filter(|_| system.seed().has_stale_operators) {

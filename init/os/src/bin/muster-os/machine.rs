@@ -19,6 +19,9 @@ pub(crate) const STORAGE_PROBLEM: &str = "storage-problem";
 /// File in [`RUN`] with the reason why a configuration was not taken.
 pub(crate) const CONFIG_PROBLEM: &str = "config-problem";
 
+/// File in [`RUN`] that stops `muster-trial.timer`. From then on, the boot entries follow the configuration.
+pub(crate) const GUARDED: &str = "guarded";
+
 pub(crate) fn run_file(name: &str) -> PathBuf {
     Path::new(RUN).join(name)
 }

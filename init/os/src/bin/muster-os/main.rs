@@ -21,7 +21,7 @@ use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, host};
 
 use self::console::log;
-use self::machine::power;
+use self::machine::{GUARDED, power, run_file};
 
 const MAX_REASON_LINES: usize = 10;
 
@@ -31,10 +31,10 @@ fn main() -> ExitCode {
         Some("boot") => boot::prepare(),
         Some("run") => agent::run(),
         Some("stopped") => on_stopped(),
-        Some("reboot") => power("reboot"),
+        Some("reboot") => go_down("reboot"),
         // The next boot erases a machine that is reset, and then switches it off.
         Some("poweroff") if Path::new(DEFAULT_STATE_DIR).join("reset").exists() => power("reboot"),
-        Some("poweroff") => power("poweroff"),
+        Some("poweroff") => go_down("poweroff"),
         Some("prepare" | "apply" | "status") => {
             Err("Muster OS is upgraded by `musterctl upgrade --image`".to_owned())
         }
@@ -47,6 +47,16 @@ fn main() -> ExitCode {
         },
         |()| ExitCode::SUCCESS,
     )
+}
+
+/// Writes the boot entries first: the agent may not have seen the newest kernel arguments yet.
+fn go_down(action: &str) -> Result<(), String> {
+    if run_file(GUARDED).exists() {
+        SystemDisk::find()
+            .and_then(|system| guard::synchronize(system.booted, guard::wanted_arguments(), false))
+            .unwrap_or_else(|why| log(&why));
+    }
+    power(action)
 }
 
 /// Runs after each end of musterd.service.

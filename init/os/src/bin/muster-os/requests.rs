@@ -139,12 +139,13 @@ fn open_backup(snapshot: bool) -> Result<(u64, File), String> {
         );
     }
     let directory = Path::new(DEFAULT_STATE_DIR).join(if snapshot { "snapshots" } else { "etcd" });
-    let files = names_in(&directory).into_iter().filter_map(|name| match snapshot {
-        true => Path::new(&name)
-            .extension()
-            .is_some_and(|ending| ending == "db")
-            .then(|| directory.join(name)),
-        false => Some(directory.join(name).join("member/snap/db")),
+    let files = names_in(&directory).into_iter().filter_map(|name| {
+        let path = directory.join(name);
+        if snapshot {
+            path.extension().is_some_and(|ending| ending == "db").then_some(path)
+        } else {
+            Some(path.join("member/snap/db"))
+        }
     });
     let opened = files.filter_map(|path| {
         let file = File::open(path).ok()?;

@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# `tests/bench.sh os`: the time from power-on to `musterctl health`, and the memory in use. Muster OS and Debian with
+# the package take turns on the same emulated machine, with the same programs. MUSTER_OS_IMAGES: as in tests/os.sh.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+# shellcheck source=tests/common.sh
+. tests/common.sh
+repository=$PWD
+export PATH=$repository/target/emulation:$PATH
+
+if [[ ${1-} != --inside ]]; then
+  # shellcheck source=tests/vm.sh
+  . tests/vm.sh
+  # shellcheck source=tests/os/images.sh
+  . tests/os/images.sh
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  export MUSTER_OS_IMAGES=${MUSTER_OS_IMAGES:-$work}
+  {
+    deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 e2fsprogs
+    [[ ${MUSTER_BIN-} ]] || cargo build --locked -p musterctl
+    prepare_emulation
+    images_of install
+    deploy/kubernetes/prepare.sh
+    MUSTER_BIN=target/emulation deploy/package.sh --fast --formats deb --components target/kubernetes --out "$work/dist" --key "$work/key"
+    debian_base iptables nftables conntrack kmod procps
+    mkdir "$work/root"
+    tar -xf "$base" -C "$work/root"
+    dpkg --root "$work/root" --log /dev/null --unpack "$work"/dist/*.deb
+  } >&2
+  unshare --net "$repository/tests/bench/os.sh" --inside "$work"
+  exit
+fi
+
+work=$2 images=$MUSTER_OS_IMAGES
+# shellcheck source=tests/os/lab.sh
+. tests/os/lab.sh
+trap stop_lab EXIT
+cd "$work"
+export MUSTER_CONFIG=$work/contexts
+start_network
+musterctl init lab --control-planes 1 &>/dev/null
+musterctl context endpoints 10.99.0.11 >/dev/null
+
+# Boots machine 1 twice, and prints a row for each boot. Arguments: the system's name, further options of QEMU.
+measure() {
+  local boot from
+  rm -f 1.vars
+  for boot in first later; do
+    from=$SECONDS
+    power_on 1 "${@:2}"
+    eventually 1200 musterctl --timeout 2s health
+    printf '| %s | %s | %d s |' "$1" $boot $((SECONDS - from))
+    sleep 15
+    ctl read /proc/meminfo -n cp-1 |
+      awk '/^MemTotal/ { n += $2 } /^(MemFree|Buffers|Cached|SReclaimable)/ { n -= $2 } /^Shmem:/ { n += $2 } END { printf " %d MiB |\n", n / 1024 }'
+    power_off 1
+  done
+}
+
+printf '%s\n' '| system | boot | to healthy etcd | memory in use |' '|---|---|---|---|'
+make_disk 1 lab/node.yaml &>/dev/null
+measure 'Muster OS'
+
+# Debian is favoured: it is installed already, and needs no boot loader.
+mkdir -p root/dev
+echo cp-1 >root/etc/hostname
+: >root/etc/resolv.conf
+printf '%s\n' '[Match]' 'Name=en*' '[Network]' DHCP=yes >root/etc/systemd/network/lab.network
+systemctl --quiet --root root enable systemd-networkd
+systemctl --quiet --root root mask systemd-timesyncd
+install -m 0600 lab/node.yaml root/root
+printf '%s\n' '#!/bin/sh' '[ -e /opt/muster-node ] || systemd-run --no-block musterd install --config /root/node.yaml' |
+  install /dev/stdin root/etc/rc.local
+rm 1.disk
+mkfs.ext4 -q -d root 1.disk 8G >/dev/null
+measure Debian -kernel root/vmlinuz -initrd root/initrd.img \
+  -append 'root=/dev/vda rw quiet console=ttyS0 mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests'
