@@ -18,8 +18,8 @@ use muster_types::NodeName;
 use crate::console::{log, show};
 use crate::listeners;
 use crate::machine::{
-    CONFIG_PROBLEM, GUARDED, Machine, Phase, Progress, Report, STORAGE_PROBLEM, installed_disk,
-    is_live, power, run_file,
+    CONFIG_PROBLEM, GUARDED, Machine, Phase, Progress, Report, STORAGE_PROBLEM, check_new,
+    hand_over, installed_disk, is_live, power, run_file,
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -206,12 +206,6 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     }
 }
 
-/// Refuses a configuration that this machine cannot become. A member starts anyway, and reports it.
-pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
-    stored::check_image(config)?;
-    host::foresee_problems(&config.host).into_values().next().map_or(Ok(()), Err)
-}
-
 /// Returns the name in a DHCP lease, or else that of the hardware.
 fn choose_name(config: &NodeConfig, elapsed: Duration) -> Result<NodeName, String> {
     let leases: Vec<_> =
@@ -249,16 +243,6 @@ fn install(machine: &Machine, progress: &Progress, config: &NodeConfig) -> Resul
         |why| Phase::Failed(format!("cannot install itself: {why}")),
         |()| hand_over(&disk.path),
     ))
-}
-
-pub(crate) fn hand_over(path: &str) -> Phase {
-    let disk = hardware::disks().into_iter().find(|disk| disk.path == path);
-    match disk.ok_or_else(|| "it is gone".to_owned()).and_then(|disk| install::boot_next(&disk)) {
-        Ok(()) => Phase::MustReboot(format!("starts the node on {path}")),
-        Err(why) => {
-            Phase::Failed(format!("has a node on {path}; remove the medium and reboot ({why})"))
-        }
-    }
 }
 
 fn start(machine: &Machine, system: &SystemDisk, config: &NodeConfig) -> Result<Phase, String> {

@@ -4,13 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use muster_config::NodeConfig;
 use muster_os::hardware::{self, Disk};
-use muster_os::install::is_installed;
+use muster_os::install::{self, is_installed};
 use muster_os::maintenance::proof::new_code;
 use muster_os::paths::{LIVE, RUN};
 use muster_os::run::{read_text, run};
 use muster_os::seed::Seed;
 use muster_os::system_disk::SystemDisk;
+use muster_os::{host, stored};
 use muster_types::{NodeName, OperatorKey};
 
 /// File in [`RUN`] with the reason why the state is unusable.
@@ -44,6 +46,23 @@ pub(crate) fn power(action: &str) -> Result<(), String> {
 /// Returns the disk with a node, as a live system sees it.
 pub(crate) fn installed_disk() -> Option<Disk> {
     hardware::disks().into_iter().find(is_installed)
+}
+
+/// Refuses a configuration that this machine cannot become. A member starts anyway, and reports it.
+pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
+    stored::check_image(config)?;
+    host::foresee_problems(&config.host).into_values().next().map_or(Ok(()), Err)
+}
+
+/// Makes the firmware start the node on a disk, and returns the next phase.
+pub(crate) fn hand_over(path: &str) -> Phase {
+    let disk = hardware::disks().into_iter().find(|disk| disk.path == path);
+    match disk.ok_or_else(|| "it is gone".to_owned()).and_then(|disk| install::boot_next(&disk)) {
+        Ok(()) => Phase::MustReboot(format!("starts the node on {path}")),
+        Err(why) => {
+            Phase::Failed(format!("has a node on {path}; remove the medium and reboot ({why})"))
+        }
+    }
 }
 
 /// What the console and the network are told.

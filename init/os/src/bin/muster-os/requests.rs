@@ -13,9 +13,9 @@ use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
 use muster_os::{image, install};
 
-use crate::agent::{check_new, hand_over};
 use crate::machine::{
-    Machine, Phase, Progress, STORAGE_PROBLEM, installed_disk, is_live, run_file,
+    Machine, Phase, Progress, STORAGE_PROBLEM, check_new, hand_over, installed_disk, is_live,
+    run_file,
 };
 
 /// Directory in memory for an image that is sent.
