@@ -40,12 +40,12 @@ if [[ ! ${MUSTER_OS_IMAGES-} ]]; then
   MUSTER_OS_IMAGES=$(mktemp -d)
   trap 'rm -rf "$MUSTER_OS_IMAGES"' EXIT
 fi
+step 'programs for the images' prepare_emulation
 # The images of one directory have one date, whatever is committed meanwhile.
 mkdir -p "$MUSTER_OS_IMAGES"
 [[ -s $MUSTER_OS_IMAGES/date ]] || git log -1 --format=%ct >"$MUSTER_OS_IMAGES/date"
 SOURCE_DATE_EPOCH=$(<"$MUSTER_OS_IMAGES/date")
 export MUSTER_OS_IMAGES SOURCE_DATE_EPOCH
-step 'programs for the images' prepare_emulation
 # shellcheck source=tests/os/images.sh
 . tests/os/images.sh
 for part; do

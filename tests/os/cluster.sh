@@ -80,7 +80,7 @@ lost=$(comm -23 <(sort acknowledged) <(etcdctl get --prefix --keys-only load/ | 
 echo "$(wc -l <acknowledged) writes, none lost"
 for name in cp-1 cp-2 "$third"; do runs "$name" 2; done
 prints '^cp-2 .*10\.99\.0\.12' ctl members
-prints 'bond0.*52:54:00:00:00:02' ctl interfaces -n cp-2
+prints '^52:54:00:00:00:02' ctl read /sys/devices/virtual/net/bond0/address -n cp-2
 prints 'is to boot slot b' ctl logs journal --previous --grep 'is to boot' -n cp-1
 
 say "a worker's medium has no secret of the control plane"
