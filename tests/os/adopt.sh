@@ -60,6 +60,7 @@ prints ' lab\.test=2' ctl read /proc/cmdline -n cp-1
 prints '^3$' ctl read /sys/module/nbd/parameters/nbds_max -n cp-1
 
 say 'without a usable state it answers, and can be erased'
+# Its boot entries have just been written, and must survive this.
 cut_power 1
 state=$(sfdisk --json 1.disk | jq '.partitiontable.partitions[7].start')
 dd if=/dev/zero of=1.disk seek="$state" count=4096 conv=notrunc status=none

@@ -101,7 +101,8 @@ impl SystemDisk {
         let device = &self.disk.partition(ESP_PARTITION)?.path;
         // It fails after a repair too. The mount tells the difference.
         run("fsck.fat", &["-a", device]).ok();
-        mount(device, ESP, "vfat", "umask=0077,nodev,nosuid,noexec")
+        // Without `dirsync`, a renamed file is empty on the disk until its own writeback, even after a sync of its directory.
+        mount(device, ESP, "vfat", "dirsync,umask=0077,nodev,nosuid,noexec")
     }
 
     /// Adds the partitions that an image lacks, at its first boot.
