@@ -8,6 +8,8 @@ cut_power dnsmasq
 
 say 'the image as it was built, with a configuration volume and without DHCP'
 musterctl init lab --control-planes 1 --kubernetes --static 10.99.0.21
+# The usual one has the addresses of this network.
+sed -i 's|^cluster:|&\n  network: {serviceSubnet: 10.112.0.0/16}|' lab/node.yaml
 mkdir volume
 cat - <(sed '1,/^machine:/d' lab/node.yaml) >volume/user-data <<'YAML'
 machine:
@@ -36,6 +38,6 @@ pod() {
 }
 eventually 300 pod web 'echo hello >/data/index.html && exec httpd -f -h /data'
 kubectl expose pod web --port 80
-pod client 'until wget -qO- -T 20 http://web; do sleep 2; done'
+pod client 'until wget -qO- http://web; do sleep 2; done'
 eventually 900 prints '^hello$' kubectl logs client
 prints '/dev/vd.1 /var/mnt/data ext4' ctl read /proc/1/mounts -n cp-1
