@@ -21,15 +21,15 @@ if [[ ! $run ]]; then
   as_root=()
   ((EUID == 0)) || as_root=(sudo -H)
   options=(--drivers virtio --no-kubernetes --unsigned)
-  [[ -e /dev/kvm ]] || options+=(--emulation)
+  [[ -e /dev/kvm && ! $check ]] || options+=(--emulation)
   build() {
     show "${as_root[@]}" env PATH="$PATH" MUSTER_BIN=target/emulation deploy/os/build.sh --out "$images/$1" --version "$1" "${options[@]}" "${@:2}"
   }
   build "$first" --formats raw
   build "$good" --formats release
   build "$broken" --formats release --kernel-args rdinit=/none
-  # The check has a network of its own.
-  exec "${as_root[@]}" ${check:+unshare --net} deploy/os/demo.sh --run "$bin" ${check:+"$check"}
+  # The check has a network and mounts of its own.
+  exec "${as_root[@]}" ${check:+unshare --net --mount} deploy/os/demo.sh --run "$bin" ${check:+"$check"}
 fi
 
 fail() {
@@ -63,6 +63,8 @@ if [[ $check ]]; then
   export MUSTER_CONFIG=$home/config
   options=(--dir "$home/cluster")
   trap cleanup EXIT
+  # It is emulated on every host.
+  [[ ! -e /dev/kvm ]] || mount --bind -o nodev /dev/kvm /dev/kvm
 fi
 
 show musterctl cluster create --provider qemu --image "$images/$first/muster-os-amd64.raw" --name "$name" \
