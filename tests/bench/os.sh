@@ -39,8 +39,12 @@ trap stop_lab EXIT
 cd "$work"
 export MUSTER_CONFIG=$work/contexts
 start_network
-musterctl init lab --control-planes 1 &>/dev/null
-musterctl context endpoints 10.99.0.11 >/dev/null
+
+new_cluster() {
+  rm -rf lab contexts
+  musterctl init lab --control-planes 1
+  musterctl context endpoints 10.99.0.11
+} &>/dev/null
 
 # Boots machine 1 twice, and prints a row for each boot. Arguments: the system's name, further options of QEMU.
 measure() {
@@ -59,10 +63,12 @@ measure() {
 }
 
 printf '%s\n' '| system | boot | to healthy etcd | memory in use |' '|---|---|---|---|'
+new_cluster
 make_disk 1 lab/node.yaml &>/dev/null
 measure 'Muster OS'
 
 # Debian is favoured: it is installed already, and needs no boot loader.
+new_cluster
 mkdir -p root/dev
 echo cp-1 >root/etc/hostname
 : >root/etc/resolv.conf
