@@ -8,6 +8,7 @@ use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
 use super::check;
+use super::dns;
 use super::field::{BASE_LEVEL, FieldDefinition};
 use super::fields::CLUSTER_CONFIG;
 use super::fields::os::INSTALL_DISK;
@@ -198,6 +199,7 @@ impl ClusterConfig {
             let patches = config.patches.iter().flat_map(|(_, patches)| patches.all());
             let trees = patches.map(|patch| &patch.change).chain([&config.base]);
             let refused = |tree| [refused_flags(tree, network), refused_labels(tree)].concat();
+            let refused = |tree| [refused(tree), dns::refused_settings(tree, network)].concat();
             trees.flat_map(refused).collect::<BTreeSet<_>>()
         });
         let lines: Vec<_> = new.difference(&old).map(|(line, _)| line.as_str()).collect();

@@ -9,6 +9,7 @@
 
 pub(super) mod authorities;
 pub(super) mod cluster;
+pub(super) mod dns;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
 pub(super) mod machine;
@@ -49,6 +50,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
     &[
         settings::ALL,
         kubernetes_settings::ALL,
+        dns::ALL,
         os::ALL,
         telemetry::ALL,
         patches::ALL,

@@ -9,6 +9,7 @@ use muster_types::kubernetes::{
 
 use super::SecretText;
 use super::checked::CheckedDocument;
+use super::dns::PodDnsConfig;
 use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
@@ -57,6 +58,7 @@ pub struct KubernetesSettings {
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     /// Additional DNS names and IP addresses of the API servers.
     pub cert_sans: Vec<String>,
+    pub dns: PodDnsConfig,
     pub taints_control_plane: bool,
     pub manifests: Vec<Manifest>,
     /// URLs of the mirrors of each registry. A registry is a plain file name, and a URL needs no escape in quotes.
@@ -219,6 +221,7 @@ impl KubernetesSettings {
     /// Returns true if the setting with this path is one of Kubernetes.
     pub fn has(path: &str) -> bool {
         Self::unit_of(path).is_some()
+            || PodDnsConfig::has(path)
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
                 .contains(&path)
             || [
@@ -233,8 +236,12 @@ impl KubernetesSettings {
     pub(super) fn read(tree: &YamlNode) -> Self {
         let flags =
             settings::flag_fields().map(|(unit, field)| (unit, field.find_table::<String>(tree)));
+        let mut flags = flags.filter(|(_, flags)| !flags.is_empty()).collect();
+        let dns = PodDnsConfig::read(tree);
+        dns.add_flag(&mut flags);
         Self {
-            flags: flags.filter(|(_, flags)| !flags.is_empty()).collect(),
+            flags,
+            dns,
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
             manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
@@ -247,6 +254,7 @@ impl KubernetesSettings {
         settings::flag_fields()
             .find(|(_, field)| path.starts_with(field.path()))
             .map(|(unit, _)| unit)
+            .or_else(|| PodDnsConfig::unit_of(path))
     }
 
     /// Every setting that differs from its default, as text, by its path in the document.
@@ -257,6 +265,7 @@ impl KubernetesSettings {
             values
                 .extend(flags.map(|(flag, value)| (child_path(field.path(), flag), value.clone())));
         }
+        self.dns.add_values(&mut values);
         if !self.cert_sans.is_empty() {
             values.insert(settings::CERT_SANS.path().to_owned(), self.cert_sans.join(", "));
         }

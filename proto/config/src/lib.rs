@@ -10,6 +10,7 @@ mod check;
 mod checked;
 mod cluster_config;
 mod difference;
+mod dns;
 #[cfg(test)]
 mod docs;
 mod document;
@@ -55,6 +56,7 @@ pub use cluster_config::{
     ClusterConfig, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust, RequiredDevices,
 };
 pub use difference::as_patch;
+pub use dns::PodDnsConfig;
 pub use document::ConfigDocument;
 pub use edit::merge_patch;
 pub use effective::{

@@ -4,6 +4,7 @@
 pub mod address;
 pub mod backoff;
 pub mod concurrency;
+pub mod dns;
 pub mod error;
 pub mod etcd;
 pub mod format;

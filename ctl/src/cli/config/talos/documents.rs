@@ -11,7 +11,7 @@ use super::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
 use super::merge::{DIRECTIVE, is_deletion};
 
 /// Fields that only have another path: kind, field, and path in `v1alpha1`.
-const MOVED: [(&str, &str, &str); 29] = [
+const MOVED: [(&str, &str, &str); 30] = [
     ("EnvironmentConfig", "variables", "machine.env"),
     ("HostnameConfig", "hostname", "machine.network.hostname"),
     ("KubeAPIServerConfig", "certExtraSANs", "cluster.apiServer.certSANs"),
@@ -33,6 +33,7 @@ const MOVED: [(&str, &str, &str); 29] = [
     ("KubeProxyConfig", "image", "cluster.proxy.image"),
     ("KubeSchedulerConfig", "extraArgs", "cluster.scheduler.extraArgs"),
     ("KubeSchedulerConfig", "image", "cluster.scheduler.image"),
+    ("KubeletConfig", "clusterDNS", "machine.kubelet.clusterDNS"),
     ("KubeletConfig", "extraArgs", "machine.kubelet.extraArgs"),
     ("KubeletConfig", "image", "machine.kubelet.image"),
     ("ResolverConfig", "searchDomains.domains", "machine.network.searchDomains"),
