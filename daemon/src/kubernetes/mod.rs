@@ -3,6 +3,7 @@
 
 mod api_server_restart;
 mod corrupt_etcd;
+pub(crate) mod dns_loops;
 mod images;
 mod kubelet_restart;
 pub mod manifest_files;
@@ -227,7 +228,8 @@ impl KubernetesController {
         let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
         tasks.spawn("api-servers", follow);
         if has_dns {
-            tasks.spawn("dns", network::serve_dns(specs, self.cluster, self.status.clone()));
+            let (dir, status) = (self.state_dir.clone(), self.status.clone());
+            tasks.spawn("dns", network::serve_dns(specs, self.cluster, dir, status));
         }
         Ok(PodServices { specs: sender, balancer })
     }
@@ -386,6 +388,7 @@ fn spec_without_keys(
         address,
         secondary_address: None,
         network,
+        dns: None,
         is_tainted: false,
         flags: BTreeMap::new(),
         keys: KubernetesKeyFiles::default(),

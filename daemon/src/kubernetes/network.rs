@@ -148,9 +148,14 @@ fn off_link(
 }
 
 /// Serves DNS, once its port is free.
-pub(super) async fn serve_dns(specs: SpecReceiver, cluster: ClusterId, status: StatusWriter) {
+pub(super) async fn serve_dns(
+    specs: SpecReceiver,
+    cluster: ClusterId,
+    state_dir: std::path::PathBuf,
+    status: StatusWriter,
+) {
     loop {
-        let listening = DnsServer::listen(&specs, cluster).await;
+        let listening = DnsServer::listen(&specs, cluster, &state_dir).await;
         let problem = listening.as_ref().err().map(|error| format!("DNS for pods: {error}"));
         status.set_kubernetes_waiting(BuiltinKubernetesService::Dns, problem.as_deref());
         match listening {

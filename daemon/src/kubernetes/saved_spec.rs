@@ -70,6 +70,7 @@ impl SavedSpec {
             address,
             secondary_address,
             network,
+            dns: None,
             is_tainted: false,
             flags,
             keys,

@@ -196,6 +196,7 @@ impl SpecSource {
             address,
             secondary_address: self.secondary_address,
             network,
+            dns: self.settings.as_ref().map(|settings| settings.dns.server.clone()),
             is_tainted: taints_control_plane && self.node.role == Role::ControlPlane,
             flags,
             keys,

@@ -147,11 +147,8 @@ pub(super) fn dns(out: &mut MetricWriter<'_>, kubernetes: &KubernetesStatus) -> 
         |name, help, counter: &AtomicU64| out.counter(name, help, counter.load(Relaxed));
     count("muster_dns_replies", "Replies of the DNS server for pods.", &dns.replies)?;
     count("muster_dns_failures", "Replies with SERVFAIL.", &dns.failures)?;
-    count(
-        "muster_dns_forwards",
-        "Queries that were passed to the machine's DNS servers.",
-        &dns.forwards,
-    )?;
+    count("muster_dns_forwards", "Queries that were passed to other DNS servers.", &dns.forwards)?;
+    count("muster_dns_cache_hits", "Queries that were answered from the cache.", &dns.cache_hits)?;
     count(
         "muster_dns_rejections",
         "Queries from other sources than pods and the machine.",

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+pub(crate) use muster_types::dns::DNS_ADDRESSES;
+use muster_types::dns::DnsSettings;
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UnitDescriptor};
 use muster_types::{NodeName, Role};
 use tokio::sync::watch;
@@ -12,13 +14,6 @@ use zeroize::Zeroizing;
 
 /// The API endpoint of every node. Talos has the same one, so charts that are set up for it work.
 pub const LOCAL_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
-
-/// The DNS server of pods on every node. With IPv4 it has the address that Kubernetes documents for a node-local cache.
-/// With IPv6 a link-local one would need an interface, so it is a unique local one.
-pub(crate) const DNS_ADDRESSES: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::new(169, 254, 20, 10)),
-    IpAddr::V6(Ipv6Addr::new(0xfda9, 0xfe14, 0, 0, 0, 0, 0, 0x10)),
-];
 
 /// Name by which `musterd` verifies an API server. No node can have it.
 pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
@@ -39,6 +34,8 @@ pub struct NodeSpec {
     /// Its address of the other family, with dual stack.
     pub secondary_address: Option<IpAddr>,
     pub network: ClusterNetwork,
+    /// `None` until the cluster's configuration is known. The DNS server then uses the last settings.
+    pub dns: Option<DnsSettings>,
     /// Its Node is to have the taint of the control plane.
     pub is_tainted: bool,
     /// The operator's flags, by the name of their unit.
@@ -167,6 +164,7 @@ impl NodeSpec {
             address,
             secondary_address: None,
             network,
+            dns: None,
             is_tainted: false,
             flags: BTreeMap::new(),
             keys: KubernetesKeyFiles::default(),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use muster_config::PodDnsConfig;
 use muster_config::{ClusterConfig, HostConfig, KubernetesSettings, MACHINE, NodeSettings, redact};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
@@ -19,6 +20,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
+use crate::kubernetes::dns_loops;
 
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(6);
@@ -118,6 +120,7 @@ impl OperatorContext {
         }
         let unchecked = self.check_flags(caller, &reply.changes, &request).await?;
         reply.problems.extend(unchecked);
+        reply.problems.extend(self.check_dns_servers(caller, &reply.changes, &request).await?);
         let files = apply.files.clone();
         reply.changed = self.commit(caller, Command::ApplyConfig(Box::new(apply)), &reply).await?
             == CommandOutcome::Done;
@@ -146,6 +149,22 @@ impl OperatorContext {
         }
         let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
         flag_verdict(&units, self.ask_machines(caller, names, &request).await)
+    }
+
+    /// Lets nodes probe new DNS servers. As many as possible do: a loop may exist on one machine only.
+    async fn check_dns_servers(
+        &self,
+        caller: &CallContext,
+        changes: &[wire::ConfigChanges],
+        request: &wire::ApplyConfigRequest,
+    ) -> Result<Vec<wire::NodeConfigStatus>, Status> {
+        let has_servers =
+            |one: &wire::ConfigChange| one.after.is_some() && PodDnsConfig::has_servers(&one.path);
+        let groups = changes.iter().filter(|group| group.changes.iter().any(has_servers));
+        let mut names = self.by_liveness(groups.flat_map(|group| group.nodes.clone()).collect());
+        names.truncate(DRY_RUNS);
+        let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
+        dns_loops::verdict(self.ask_machines(caller, names, &request).await)
     }
 
     fn by_liveness(&self, mut names: Vec<String>) -> Vec<String> {

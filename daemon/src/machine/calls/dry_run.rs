@@ -13,7 +13,7 @@ use tonic::Status;
 use super::NodeCalls;
 use super::reply::blocking;
 use crate::config::agreed;
-use crate::kubernetes::manifest_files;
+use crate::kubernetes::{dns_loops, manifest_files};
 use crate::startup::state_dir::StateDir;
 
 impl NodeCalls {
@@ -64,6 +64,9 @@ impl NodeCalls {
             let manifests = config.manifests();
             problems.extend(blocking(move || manifest_files::load(&manifests)).await?.problems);
         }
+        problems.extend(
+            dns_loops::problems(&self.status.status, &settings.kubernetes.dns.server).await,
+        );
         if muster_os::paths::is_muster_os() {
             let host = settings.host.clone();
             problems.extend(blocking(move || muster_os::host::foresee_problems(&host)).await?);

@@ -1,94 +1,172 @@
-//! Queries to the DNS servers of the machine, and the framing of DNS over TCP.
+//! Queries for names outside of the cluster: the choice of servers, the cache, and the defence against loops.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::os::unix::net::UnixDatagram;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use hickory_proto::op::{Message, ResponseCode};
-use rustix::net::netdevice::name_to_index;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use hickory_proto::op::Message;
+use hickory_proto::rr::Name;
+use muster_types::ClusterId;
+use muster_types::dns::DnsSettings;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout_at};
+use tracing::{info, warn};
 
-use super::answer::Protocol;
-use crate::spec::DNS_ADDRESSES;
+use super::cache::AnswerCache;
+use super::exchange::{UpstreamQuery, is_conclusive};
+use super::lookup::absolute;
+use super::loops::is_loop;
 
-pub(super) const PORT: u16 = 53;
+/// Time limit for all servers together. Resolvers of pods wait for 5 s.
+const TIMEOUT: Duration = Duration::from_millis(4500);
 
-/// Time limit for one server. Resolvers of pods wait for 5 s, and there are at most three servers.
-const TIMEOUT: Duration = Duration::from_millis(1600);
+/// Time after which the next server is asked too. It is shorter if the last one would get no turn.
+const NEXT_SERVER_DELAY: Duration = Duration::from_secs(1);
 
-/// Most servers, as in resolv.conf(5).
-const MAX_SERVERS: usize = 3;
+/// Size of the table of running queries at which the finished ones are dropped. Fewer can run at once.
+const PRUNE_AT: usize = 2048;
 
-/// Largest datagram that is read, in bytes.
-pub(super) const BUFFER: usize = 4096;
+type SharedAnswer = OnceCell<Option<Message>>;
 
-/// Returns the servers in a resolv.conf, without this one.
-pub(super) fn servers(resolv_conf: &str) -> Vec<SocketAddr> {
-    let server =
-        |line: &str| parse_server(line.strip_prefix("nameserver")?.split_whitespace().next()?);
-    let all = resolv_conf.lines().filter_map(server);
-    all.filter(|server| !DNS_ADDRESSES.contains(&server.ip())).take(MAX_SERVERS).collect()
+/// The servers of one version of the settings.
+#[derive(Debug)]
+pub(super) struct Forwarder {
+    /// The longest domain first, and the root last.
+    routes: Vec<Route>,
+    cache: AnswerCache,
+    running: Mutex<HashMap<UpstreamQuery, Weak<SharedAnswer>>>,
 }
 
-/// Reads an address. A link-local one has the name or the index of its interface after a `%`.
-fn parse_server(text: &str) -> Option<SocketAddr> {
-    let Some((address, interface)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, PORT));
-    };
-    let by_name = || name_to_index(UnixDatagram::unbound().ok()?, interface).ok();
-    let index = interface.parse().ok().or_else(by_name)?;
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
+/// A domain with its servers.
+#[derive(Debug)]
+struct Route {
+    domain: Name,
+    state: Mutex<RouteState>,
 }
 
-/// Returns the first server that has an answer, and the answer.
-pub(super) async fn ask(
-    servers: &[SocketAddr],
-    query: &Message,
-    protocol: Protocol,
-) -> Option<(SocketAddr, Message)> {
-    let bytes = query.to_vec().ok()?;
-    for server in servers {
-        if let Ok(Ok(answer)) = timeout(TIMEOUT, exchange(*server, &bytes, protocol)).await
-            && let Ok(answer) = Message::from_vec(&answer)
-            && (answer.metadata.id, &answer.queries) == (query.metadata.id, &query.queries)
-            && [ResponseCode::NoError, ResponseCode::NXDomain]
-                .contains(&answer.metadata.response_code)
-        {
-            return Some((*server, answer));
+#[derive(Debug, Default)]
+struct RouteState {
+    /// The one that answered last is first, so that only a few queries wait for a server that is down.
+    servers: Vec<SocketAddr>,
+    /// Servers that are left out, because they forward to this cluster.
+    loops: Vec<SocketAddr>,
+    /// A query has waited in vain since the last search for loops.
+    has_failed: bool,
+}
+
+impl Forwarder {
+    pub(super) fn new(settings: &DnsSettings) -> Self {
+        let stubs = settings.stub_domains.iter();
+        let stubs = stubs.filter_map(|(domain, servers)| Some((absolute(domain)?, servers)));
+        let route = |(domain, servers): (Name, &Vec<SocketAddr>)| {
+            let state = RouteState { servers: servers.clone(), ..RouteState::default() };
+            Route { domain, state: Mutex::new(state) }
+        };
+        let mut routes: Vec<_> =
+            stubs.chain([(Name::root(), &settings.upstreams)]).map(route).collect();
+        routes.sort_by_key(|route| std::cmp::Reverse(route.domain.iter().len()));
+        Self { routes, cache: AnswerCache::new(settings.cache_size), running: Mutex::default() }
+    }
+
+    pub(super) fn cached(&self, query: &UpstreamQuery) -> Option<Message> {
+        self.cache.get(query, Instant::now().into_std())
+    }
+
+    /// Returns the first conclusive answer, or else the last error of a server.
+    ///
+    /// Equal queries share one exchange. So one that returns through a loop waits for itself, and causes no other.
+    pub(super) async fn ask(&self, query: &UpstreamQuery) -> Option<Message> {
+        let ask = || async {
+            let route =
+                self.routes.iter().find(|route| route.domain.zone_of(query.query.name()))?;
+            let mut answer = route.ask(query).await?;
+            self.cache.insert(query, &mut answer, Instant::now().into_std());
+            Some(answer)
+        };
+        self.join(query).get_or_init(ask).await.clone()
+    }
+
+    fn join(&self, query: &UpstreamQuery) -> Arc<SharedAnswer> {
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = running.get(query).and_then(Weak::upgrade);
+        known.filter(|answer| !answer.initialized()).unwrap_or_else(|| {
+            if running.len() >= PRUNE_AT {
+                running.retain(|_, answer| answer.strong_count() > 0);
+            }
+            let answer = Arc::default();
+            running.insert(query.clone(), Arc::downgrade(&answer));
+            answer
+        })
+    }
+
+    /// Probes the servers of each domain that has failed or has a loop. Leaves out those that are one.
+    pub(super) async fn check_loops(&self, cluster: ClusterId) {
+        let mut checks = Vec::new();
+        for route in &self.routes {
+            let mut state = route.state();
+            let has_failed = std::mem::take(&mut state.has_failed);
+            for server in &state.servers {
+                if has_failed || state.loops.contains(server) {
+                    checks.push(route.check_loop(*server, cluster));
+                }
+            }
+        }
+        join_all(checks).await;
+    }
+}
+
+impl Route {
+    fn state(&self) -> MutexGuard<'_, RouteState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks the next server when one fails or is slow. A slow one may still be the first to answer.
+    async fn ask(&self, query: &UpstreamQuery) -> Option<Message> {
+        let servers: Vec<_> = {
+            let state = self.state();
+            state.servers.iter().copied().filter(|server| !state.loops.contains(server)).collect()
+        };
+        let delay = NEXT_SERVER_DELAY.min(TIMEOUT / u32::try_from(servers.len() + 1).ok()?);
+        let start = Instant::now();
+        let deadline = start + TIMEOUT;
+        let (mut waiting, mut running, mut error) = (servers.iter(), FuturesUnordered::new(), None);
+        while Instant::now() < deadline {
+            if let Some(&server) = waiting.next() {
+                running.push(async move { (server, query.send(server).await) });
+            }
+            let until = if waiting.len() == 0 { deadline } else { Instant::now() + delay };
+            match timeout_at(until, running.next()).await {
+                Ok(Some((server, Ok(answer)))) if is_conclusive(&answer) => {
+                    self.state().servers.sort_by_key(|other| *other != server);
+                    return Some(answer);
+                }
+                Ok(Some((_, answer))) => error = answer.ok().or(error),
+                Ok(None) => break,
+                Err(_) => {}
+            }
+        }
+        // A query in a loop ends by a time limit: that of this server, or that of the other.
+        self.state().has_failed |= start.elapsed() >= NEXT_SERVER_DELAY;
+        error
+    }
+
+    async fn check_loop(&self, server: SocketAddr, cluster: ClusterId) {
+        let (is_loop, domain) = (is_loop(server, &self.domain, cluster).await, &self.domain);
+        let mut state = self.state();
+        match (state.loops.contains(&server), is_loop) {
+            (false, true) => {
+                warn!(%server, %domain, "DNS forwarding loop: this server forwards to the cluster's DNS and is left out; give it another upstream, or set cluster.network.dns.upstreams");
+                state.loops.push(server);
+            }
+            (true, false) => {
+                info!(%server, %domain, "DNS forwarding loop has ended");
+                state.loops.retain(|other| *other != server);
+            }
+            (false, false) | (true, true) => {}
         }
     }
-    None
-}
-
-async fn exchange(server: SocketAddr, query: &[u8], protocol: Protocol) -> io::Result<Vec<u8>> {
-    if protocol == Protocol::Tcp {
-        let mut stream = TcpStream::connect(server).await?;
-        write_message(&mut stream, query).await?;
-        return read_message(&mut stream).await;
-    }
-    // A new socket has a random port (RFC 5452).
-    let any: IpAddr =
-        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    socket.send(query).await?;
-    let mut answer = vec![0; BUFFER];
-    let length = socket.recv(&mut answer).await?;
-    answer.truncate(length);
-    Ok(answer)
-}
-
-/// Reads a message after its length (RFC 1035, 4.2.2).
-pub(super) async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-pub(super) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }

@@ -1,9 +1,12 @@
-//! Fuzz targets of the queries of pods, and of the objects that users of Kubernetes write.
+//! Fuzz targets of the queries of pods, of the answers of other servers, and of the objects that users of Kubernetes write.
 
 use muster_fuzz::{FuzzVerdict, refused, target};
 
-use super::answer::{Protocol, Reply};
-use super::tests::{query, zone};
+use super::answer::Reply;
+use super::decode::decode;
+use super::encode::encode;
+use super::exchange::Protocol;
+use super::tests::{overrides, query, reply_to, zone};
 use super::zone::Zone;
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::{WatchCache, apply};
@@ -11,15 +14,36 @@ use crate::spec::NodeSpec;
 
 #[test]
 fn dns_query() {
-    let zone = zone();
+    let (zone, overrides) = (zone(), overrides());
     let seeds =
         ["A inner.@", "SRV db.@", "PTR 7.0.96.10.in-addr.arpa.", "A 1-2-3-4.a.pod.cluster.local."];
     target("dns_query").seeds(seeds.map(query)).run(move |bytes| {
-        let Some(reply) = Reply::to(bytes, Protocol::Udp, &zone).and_then(Reply::encode) else {
+        let answer = |bytes: &[u8]| Reply::to(bytes, Protocol::Udp, &zone, &overrides);
+        let Some(reply) = answer(bytes).and_then(|reply| reply.encode()) else {
             return refused("no query");
         };
-        assert!(reply.len() <= 1232 && reply[..2] == bytes[..2]);
-        assert!(Reply::to(&reply, Protocol::Udp, &zone).is_none(), "a reply is answered");
+        let has_edns = bytes[11] != 0;
+        assert!((has_edns || reply.len() <= 512) && reply[..2] == bytes[..2]);
+        assert!(answer(&reply).is_none(), "a reply is answered");
+        FuzzVerdict::Accepted
+    });
+}
+
+#[test]
+fn dns_answer() {
+    let zone = zone();
+    let seeds = [
+        "A inner.@",
+        "SRV db.@",
+        "A none.@",
+        "NS cluster.local.",
+        "TXT dns-version.cluster.local.",
+    ];
+    let seeds = seeds.map(|text| reply_to(&zone, &query(text), Protocol::Udp).encode().unwrap());
+    target("dns_answer").seeds(seeds).memory(1 << 20, 256).run(|bytes| {
+        let Some(answer) = decode(bytes) else { return refused("no message") };
+        let again = decode(&encode(&answer, u16::MAX).unwrap()).unwrap();
+        assert!(again.metadata.truncation || again.all_sections().eq(answer.all_sections()));
         FuzzVerdict::Accepted
     });
 }
@@ -39,7 +63,7 @@ fn kubernetes_event() {
             return refused(error);
         }
         if let (Some(services), Some(slices)) = (&*services.borrow(), &*slices.borrow()) {
-            Zone::new(&NodeSpec::example().network).with(services, slices);
+            Zone::new(&NodeSpec::example().network).with(services.clone(), slices.clone());
         }
         FuzzVerdict::Accepted
     });

@@ -9,11 +9,11 @@ use muster_types::ClusterId;
 use muster_types::kubernetes::ClusterNetwork;
 use serde::{Deserialize, Serialize};
 
-use super::objects::{EndpointSlice, Service, is_of_headless};
+use super::objects::{EndpointSlice, Service};
 use super::zone::Zone;
 use crate::api::watch::WatchedObjects;
 
-/// Largest file, in bytes: it is in memory. It is enough for about 100,000 services.
+/// Largest file, in bytes: it is in memory. It is enough for about 25,000 services with ten endpoints each.
 const MAX_SIZE: usize = 16 << 20;
 
 /// The file, and the cluster that this node belongs to.
@@ -40,7 +40,7 @@ impl LastZone {
         if let Ok(Content { cluster, services, slices }) = serde_json::from_slice(&bytes)
             && cluster == self.cluster
         {
-            zone = zone.with(&services.into_iter().collect(), &slices.into_iter().collect());
+            zone = zone.with(services.into_iter().collect(), slices.into_iter().collect());
             zone.is_restored = true;
         }
         zone
@@ -50,9 +50,8 @@ impl LastZone {
     pub(super) fn write(
         &self,
         services: WatchedObjects<Service>,
-        mut slices: WatchedObjects<EndpointSlice>,
+        slices: WatchedObjects<EndpointSlice>,
     ) -> io::Result<()> {
-        slices.retain(|(namespace, _), slice| is_of_headless(namespace, slice, &services));
         let content = Content {
             cluster: self.cluster,
             services: services.into_iter().collect(),

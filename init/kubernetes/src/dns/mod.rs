@@ -2,14 +2,25 @@
 //! services, and forwards everything else.
 
 mod answer;
+mod cache;
 mod client_tasks;
 mod clients;
+mod decode;
+mod encode;
+mod exchange;
 mod forward;
+#[cfg(test)]
+mod forward_tests;
 #[cfg(test)]
 mod fuzz;
 mod last_zone;
+mod lookup;
+mod loops;
 mod objects;
+mod overrides;
 mod port;
+mod service;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod zone;
@@ -17,11 +28,13 @@ mod zone;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_types::ClusterId;
+use muster_types::dns::{DNS_PORT, DnsSettings};
 use muster_types::error::chain;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch::{Receiver, Sender};
@@ -29,19 +42,27 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use self::answer::{Protocol, Reply};
+use self::answer::Reply;
 use self::client_tasks::ClientTasks;
 use self::clients::SourceCache;
+use self::exchange::Protocol;
+use self::forward::Forwarder;
 use self::last_zone::LastZone;
 use self::objects::{EndpointSlice, Service};
-use self::zone::Zone;
+use self::overrides::Overrides;
+use self::settings::{LastSettings, RESOLV_CONF, with_upstreams};
 use crate::api::KubernetesApiClient;
 use crate::api::watch::{self, WatchCache, WatchedObjects};
 use crate::host::DNS_ZONE_FILE;
 use crate::network::kernel;
 use crate::spec::{KeyFile, SpecReceiver};
 
+pub use self::loops::find_loops;
 pub use self::port::port_problem;
+pub use self::zone::Zone;
+
+/// Largest query in a datagram, in bytes.
+const MAX_QUERY: usize = 4096;
 
 /// Most queries over UDP that wait for another server. Further ones get SERVFAIL; those for the zone never wait.
 const MAX_FORWARDS: usize = 1024;
@@ -58,8 +79,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Shortest interval between two writes of the zone. It is less than the time to live of a record.
 const WRITE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Interval at which the machine's DNS servers and the node's interface are read.
-const MACHINE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval at which the node's interface is read.
+const INTERFACE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Interval at which resolv.conf is read, and at which servers that have failed are probed for a loop.
+const UPSTREAM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shortest interval between two warnings of a dropped query. Any machine on the link can cause them.
 const WARNING_INTERVAL: Duration = Duration::from_mins(5);
@@ -75,8 +99,27 @@ pub struct DnsCounters {
     pub failures: AtomicU64,
     /// Queries that were passed to another server.
     pub forwards: AtomicU64,
+    /// Queries for another server that the cache has answered.
+    pub cache_hits: AtomicU64,
     /// Datagrams and connections from other sources than pods and this machine.
     pub rejections: AtomicU64,
+}
+
+/// All that depends on the settings. A change of them starts with an empty cache.
+#[derive(Debug)]
+struct Resolver {
+    /// With the upstreams filled in.
+    settings: DnsSettings,
+    overrides: Overrides,
+    forwarder: Forwarder,
+}
+
+impl Resolver {
+    fn new(settings: DnsSettings, cluster: ClusterId) -> Arc<Self> {
+        let (overrides, forwarder) =
+            (Overrides::new(&settings, cluster), Forwarder::new(&settings));
+        Arc::new(Self { settings, overrides, forwarder })
+    }
 }
 
 /// The server, with its sockets.
@@ -87,7 +130,8 @@ pub struct DnsServer {
     specs: SpecReceiver,
     zone: Sender<Arc<Zone>>,
     last_zone: LastZone,
-    upstreams: Sender<Vec<SocketAddr>>,
+    last_settings: LastSettings,
+    resolver: Sender<Arc<Resolver>>,
     /// Name of the interface with the node's address. Only another pod network needs it.
     node_interface: Sender<Option<String>>,
     sources: Mutex<SourceCache>,
@@ -96,9 +140,14 @@ pub struct DnsServer {
 }
 
 impl DnsServer {
-    /// Adds the server's address to this machine and listens on it. Starts with the zone of an earlier process.
-    pub async fn listen(specs: &SpecReceiver, cluster: ClusterId) -> io::Result<Self> {
-        let address = SocketAddr::new(specs.borrow().dns_address(), forward::PORT);
+    /// Adds the server's address to this machine and listens on it. Starts with the zone and the settings of an earlier
+    /// process.
+    pub async fn listen(
+        specs: &SpecReceiver,
+        cluster: ClusterId,
+        state_dir: &Path,
+    ) -> io::Result<Self> {
+        let address = SocketAddr::new(specs.borrow().dns_address(), DNS_PORT);
         kernel::add_local_address(address.ip())?;
         let refused = |error| port::cannot_listen(address, error);
         let udp = UdpSocket::bind(address).await.map_err(refused)?;
@@ -107,13 +156,19 @@ impl DnsServer {
         let last_zone = LastZone { path: DNS_ZONE_FILE.into(), cluster };
         let (file, spec) = (last_zone.clone(), Arc::clone(&specs.borrow()));
         let zone = Sender::new(Arc::new(spawn_blocking(move || file.read(&spec.network)).await?));
+        let last_settings = LastSettings::in_directory(state_dir);
+        let (file, current) = (last_settings.clone(), specs.borrow().dns.clone());
+        let read =
+            move || with_upstreams(current.unwrap_or_else(|| file.read()), RESOLV_CONF.as_ref());
+        let resolver = Sender::new(Resolver::new(spawn_blocking(read).await?, cluster));
         Ok(Self {
             udp,
             tcp,
             specs: specs.clone(),
             zone,
             last_zone,
-            upstreams: Sender::default(),
+            last_settings,
+            resolver,
             node_interface: Sender::default(),
             sources: Mutex::default(),
             warned_at: Mutex::default(),
@@ -137,7 +192,9 @@ impl DnsServer {
     pub async fn serve(self) {
         let this = Arc::new(self);
         tokio::join!(
-            this.follow_machine(),
+            this.follow_interface(),
+            Box::pin(this.follow_settings()),
+            Box::pin(this.watch_for_loops()),
             this.serve_udp(),
             this.serve_tcp(),
             Box::pin(this.follow_services())
@@ -154,10 +211,7 @@ impl DnsServer {
             loop {
                 let (services, slices) = next_version(&mut services, &mut slices).await;
                 let zone = Zone::new(&self.specs.borrow().network);
-                if let Ok(zone) = spawn_blocking(move || zone.with(&services, &slices)).await {
-                    if !zone.incomplete.is_subset(&self.zone.borrow().incomplete) {
-                        warn!(namespaces = ?zone.incomplete, "too many DNS records; some are left out");
-                    }
+                if let Ok(zone) = spawn_blocking(move || zone.with(services, slices)).await {
                     self.zone.send_replace(Arc::new(zone));
                 }
                 sleep(PAUSE).await;
@@ -194,7 +248,7 @@ impl DnsServer {
         }
     }
 
-    async fn follow_machine(&self) {
+    async fn follow_interface(&self) {
         loop {
             let spec = Arc::clone(&self.specs.borrow());
             if !spec.network.has_bridge
@@ -202,11 +256,46 @@ impl DnsServer {
             {
                 self.node_interface.send_replace(Some(name));
             }
-            // A comment may have any encoding.
-            let bytes = tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default();
-            self.upstreams.send_replace(forward::servers(&String::from_utf8_lossy(&bytes)));
-            sleep(MACHINE_INTERVAL).await;
+            sleep(INTERFACE_INTERVAL).await;
         }
+    }
+
+    /// Applies the operator's settings and the servers of resolv.conf, and records the former for the next process.
+    async fn follow_settings(&self) {
+        let (mut specs, mut recorded) = (self.specs.clone(), None);
+        loop {
+            let (current, file) =
+                (specs.borrow_and_update().dns.clone(), self.last_settings.clone());
+            let is_new = current != recorded;
+            recorded.clone_from(&current);
+            let read = spawn_blocking(move || {
+                let settings = current.unwrap_or_else(|| file.read());
+                if is_new && let Err(error) = file.write(&settings) {
+                    warn!(error = chain(&error), "cannot record the settings of DNS for a restart");
+                }
+                with_upstreams(settings, RESOLV_CONF.as_ref())
+            });
+            if let Ok(settings) = read.await
+                && settings != self.resolver().settings
+            {
+                self.resolver.send_replace(Resolver::new(settings, self.last_zone.cluster));
+            }
+            tokio::select! {
+                Ok(()) = specs.changed() => {}
+                () = sleep(UPSTREAM_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn watch_for_loops(&self) {
+        loop {
+            sleep(UPSTREAM_INTERVAL).await;
+            self.resolver().forwarder.check_loops(self.last_zone.cluster).await;
+        }
+    }
+
+    fn resolver(&self) -> Arc<Resolver> {
+        Arc::clone(&self.resolver.borrow())
     }
 
     /// Returns true for a pod or this machine. Warns of any other source.
@@ -231,34 +320,40 @@ impl DnsServer {
         false
     }
 
+    /// Answers from the local sources and from the cache.
     fn reply(&self, request: &[u8], protocol: Protocol) -> Option<Reply> {
-        let zone = Arc::clone(&self.zone.borrow());
-        Reply::to(request, protocol, &zone)
+        let (zone, resolver) = (Arc::clone(&self.zone.borrow()), self.resolver());
+        let mut reply = Reply::to(request, protocol, &zone, &resolver.overrides)?;
+        if let Some(answer) =
+            reply.upstream.as_ref().and_then(|query| resolver.forwarder.cached(query))
+            && let Some(query) = reply.upstream.take()
+        {
+            self.counters.cache_hits.fetch_add(1, Relaxed);
+            reply.complete(&query, answer);
+        }
+        Some(reply)
     }
 
     /// Counts and encodes a reply.
-    fn encode(&self, reply: Reply) -> Option<Vec<u8>> {
+    fn encode(&self, reply: &Reply) -> Option<Vec<u8>> {
         self.counters.replies.fetch_add(1, Relaxed);
         self.counters.failures.fetch_add(reply.is_failure().into(), Relaxed);
         reply.encode()
     }
 
     /// Asks another server if the reply needs that, and encodes it.
-    async fn finish(&self, mut reply: Reply, protocol: Protocol) -> io::Result<Vec<u8>> {
+    async fn finish(&self, mut reply: Reply) -> io::Result<Vec<u8>> {
         if let Some(query) = reply.upstream.take() {
             self.counters.forwards.fetch_add(1, Relaxed);
-            let servers = self.upstreams.borrow().clone();
-            if let Some((server, answer)) = forward::ask(&servers, &query, protocol).await {
-                // The next queries do not wait for a server that is down.
-                self.upstreams.send_modify(|all| all.sort_by_key(|other| *other != server));
-                reply.complete(answer);
+            if let Some(answer) = self.resolver().forwarder.ask(&query).await {
+                reply.complete(&query, answer);
             }
         }
-        Ok(self.encode(reply).ok_or(io::ErrorKind::InvalidData)?)
+        Ok(self.encode(&reply).ok_or(io::ErrorKind::InvalidData)?)
     }
 
     async fn serve_udp(self: &Arc<Self>) {
-        let (mut forwards, mut buffer) = (ClientTasks::new(MAX_FORWARDS), vec![0; forward::BUFFER]);
+        let (mut forwards, mut buffer) = (ClientTasks::new(MAX_FORWARDS), vec![0; MAX_QUERY]);
         loop {
             let received = self.udp.recv_from(&mut buffer).await.ok();
             let Some((length, client)) = received.filter(|(_, client)| self.is_client(client.ip()))
@@ -271,11 +366,11 @@ impl DnsServer {
             {
                 let this = Arc::clone(self);
                 forwards.spawn(permit, async move {
-                    if let Ok(bytes) = this.finish(reply, Protocol::Udp).await {
+                    if let Ok(bytes) = this.finish(reply).await {
                         this.udp.send_to(&bytes, client).await.ok();
                     }
                 });
-            } else if let Some(bytes) = self.encode(reply) {
+            } else if let Some(bytes) = self.encode(&reply) {
                 // The client asks again.
                 self.udp.send_to(&bytes, client).await.ok();
             }
@@ -303,9 +398,9 @@ impl DnsServer {
     }
 
     async fn answer_next(&self, stream: &mut TcpStream) -> io::Result<()> {
-        let request = forward::read_message(stream).await?;
+        let request = exchange::read_message(stream).await?;
         let reply = self.reply(&request, Protocol::Tcp).ok_or(io::ErrorKind::InvalidData)?;
-        forward::write_message(stream, &self.finish(reply, Protocol::Tcp).await?).await
+        exchange::write_message(stream, &self.finish(reply).await?).await
     }
 }
 

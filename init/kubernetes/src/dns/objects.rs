@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
+use muster_types::dns::DNS_PORT;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::api::watch::{WatchedObjects, WatchedResource};
+use crate::api::watch::WatchedResource;
 use crate::api::{items, text};
 
 /// A service. A headless one has neither addresses nor an external name.
@@ -16,7 +17,7 @@ pub(super) struct Service {
     pub(super) ports: Vec<NamedPort>,
 }
 
-/// Endpoints of a headless service.
+/// Endpoints of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointSlice {
     pub(super) service: String,
@@ -27,9 +28,29 @@ pub(super) struct EndpointSlice {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NamedPort {
-    /// `_NAME._PROTOCOL`.
+    /// `_NAME._PROTOCOL`. The name may be empty.
     pub(super) labels: String,
     pub(super) number: u16,
+}
+
+impl Service {
+    /// Returns a service like the usual `kube-dns`, with this address.
+    pub(super) fn of_dns_server(address: IpAddr) -> Self {
+        let port = |labels: &str| NamedPort { labels: labels.to_owned(), number: DNS_PORT };
+        let ports = vec![port("_dns._UDP"), port("_dns-tcp._TCP")];
+        Self { addresses: vec![address], external_name: None, ports }
+    }
+}
+
+impl NamedPort {
+    /// Compares it with two labels of a query, whose underscores are optional.
+    pub(super) fn is_called(&self, name: &str, protocol: &str) -> bool {
+        let is = |own: &str, asked: &str| {
+            own.trim_start_matches('_')
+                .eq_ignore_ascii_case(asked.strip_prefix('_').unwrap_or(asked))
+        };
+        self.labels.split_once('.').is_some_and(|own| is(own.0, name) && is(own.1, protocol))
+    }
 }
 
 impl WatchedResource for Service {
@@ -58,8 +79,9 @@ impl WatchedResource for EndpointSlice {
         // The API defines an unknown readiness as ready.
         let ready =
             items(&object["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        let endpoints = ready.filter_map(|endpoint| {
-            let address: IpAddr = text(&endpoint["addresses"][0]).parse().ok()?;
+        let all = ready.flat_map(|one| items(&one["addresses"]).map(move |address| (one, address)));
+        let endpoints = all.filter_map(|(endpoint, address)| {
+            let address: IpAddr = text(address).parse().ok()?;
             let dashed = || address.to_string().replace(['.', ':'], "-");
             Some((endpoint["hostname"].as_str().map_or_else(dashed, str::to_owned), address))
         });
@@ -71,21 +93,10 @@ impl WatchedResource for EndpointSlice {
     }
 }
 
-/// Returns true for a slice of a headless service. No other slice has records.
-pub(super) fn is_of_headless(
-    namespace: &str,
-    slice: &EndpointSlice,
-    services: &WatchedObjects<Service>,
-) -> bool {
-    let service = services.get(&(namespace.to_owned(), slice.service.clone()));
-    service.is_some_and(|service| service.addresses.is_empty() && service.external_name.is_none())
-}
-
 fn ports(list: &Value) -> Vec<NamedPort> {
-    let named = items(list).filter(|port| !text(&port["name"]).is_empty());
     let port = |port: &Value| {
         let labels = format!("_{}._{}", text(&port["name"]), text(&port["protocol"]));
         Some(NamedPort { labels, number: port["port"].as_u64()?.try_into().ok()? })
     };
-    named.filter_map(port).collect()
+    items(list).filter_map(port).collect()
 }

@@ -3,17 +3,17 @@
 use std::io;
 use std::net::SocketAddr;
 
+use muster_types::dns::DNS_PORT;
 use muster_types::kubernetes::ClusterNetwork;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-use super::forward::PORT;
 use crate::host::failed;
 use crate::spec::dns_address;
 
 /// Returns the problem of a machine on which another program has the port. This node's server must not listen yet.
 pub fn port_problem(network: &ClusterNetwork) -> Option<String> {
-    network.has_dns.then(|| SocketAddr::new(dns_address(network), PORT)).and_then(conflict)
+    network.has_dns.then(|| SocketAddr::new(dns_address(network), DNS_PORT)).and_then(conflict)
 }
 
 fn conflict(address: SocketAddr) -> Option<String> {
