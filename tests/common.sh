@@ -111,6 +111,20 @@ prepare_kubernetes() {
   deploy/kubernetes/prepare.sh
 }
 
+# The reference for the cluster's DNS. Its package has the older format of conda, which components.sh does not read.
+prepare_coredns() (
+  [[ ! -x target/coredns/coredns ]] || exit 0
+  deploy/prerequisites.sh curl ca-certificates bzip2
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  curl -fsSL --retry 3 -o "$work/package" https://conda.anaconda.org/conda-forge/linux-64/coredns-1.8.4-ha8f183a_0.tar.bz2 &&
+    sha256sum --check --quiet <<<"c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e $work/package" &&
+    tar -C "$work" -xjf "$work/package" bin/coredns &&
+    install -D "$work/bin/coredns" target/coredns/coredns
+)
+
+prepare_dns_clients() { deploy/prerequisites.sh nginx-light haproxy; }
+
 prepare_kubernetes_clients() { deploy/prerequisites.sh bind9-dnsutils docker-registry; }
 
 # The upgrade ends at the usual version. One that the user has chosen is upgraded to a relabelled copy.
@@ -126,7 +140,7 @@ prepare_two_minors() {
 # Installs everything that the soak needs.
 prerequisites() {
   local need
-  for need in tools lab shells scanners newer_etcd python_client kubernetes kubernetes_clients; do "prepare_$need"; done
+  for need in tools lab shells scanners newer_etcd python_client kubernetes kubernetes_clients coredns dns_clients; do "prepare_$need"; done
 }
 
 # Sets `apt` to an apt-get that knows only these packages or sources (deb, deb-src) of a suite of Debian. Its lists are

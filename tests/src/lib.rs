@@ -8,6 +8,7 @@ pub mod attack;
 pub mod checker;
 pub mod cluster;
 pub mod cluster_id_on_disk;
+pub mod coredns;
 pub mod ctl;
 pub mod dns;
 pub mod documented_steps;

@@ -15,6 +15,7 @@ pub mod usage;
 mod births;
 mod dashboard;
 mod directory;
+mod dns_zone;
 mod failover;
 mod growth;
 mod idle;
@@ -77,6 +78,11 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "kubernetes",
         about: "power-on to ready nodes next to kubeadm; API endpoint, DNS, memory",
         run: kubernetes::run,
+    },
+    BenchSection {
+        name: "dns-zone",
+        about: "time and memory of the zone of 1,000 and 10,000 services",
+        run: dns_zone::run,
     },
     BenchSection {
         name: "operators",

@@ -5,6 +5,7 @@ mod availability;
 mod components;
 mod cordons;
 mod debug;
+mod dns;
 mod endpoint;
 mod images;
 mod kubeadm;

@@ -1,8 +1,10 @@
-//! Answers of a node's DNS server for the name of a service, measured with dnsperf.
+//! Answers of a node's DNS server and of `CoreDNS` for the name of a service, measured with dnsperf.
+
+use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::LabHost;
 use muster_tests::ctl::output_of;
+use muster_tests::{LabCluster, LabHost, coredns, eventually};
 
 use crate::measurement::{Measurement, Samples};
 use crate::{BenchRun, say};
@@ -10,24 +12,44 @@ use crate::{BenchRun, say};
 /// Most queries of one run. dnsperf prints a line for each.
 const MAX_QUERIES: &str = "1000000";
 
-pub(super) fn run(bench: &mut BenchRun, host: &LabHost) -> Result<()> {
+const NAME: &str = "kubernetes.default.svc.cluster.local";
+
+pub(super) fn run(bench: &mut BenchRun, cluster: &LabCluster, host: &LabHost) -> Result<()> {
     say("kubernetes: DNS");
-    let file = host.dir().join("queries");
-    std::fs::write(&file, "kubernetes.default.svc.cluster.local A\n")?;
-    let seconds = bench.amount(5, 2).to_string();
+    std::fs::write(host.dir().join("queries"), format!("{NAME} A\n"))?;
+    let own = measure(bench, host, "musterd", "169.254.20.10:53".parse()?)?;
+    let kubeconfig = cluster.operator.dir().join("kubeconfig");
+    let file: serde_json::Value = serde_saphyr::from_str(&std::fs::read_to_string(&kubeconfig)?)?;
+    let context = file["current-context"].as_str().context("no context")?;
+    // No query is forwarded.
+    let plugins = coredns::usual_plugins(&kubeconfig, context, "127.0.0.1:1054".parse()?);
+    let address = "127.0.0.1:1053".parse()?;
+    let _server = coredns::serve(host, address, &[(".", &plugins)])?;
+    let theirs = eventually("the zone of CoreDNS", || measure(bench, host, "CoreDNS", address))?;
+    let share =
+        Measurement::one(("DNS: rate of CoreDNS", "against musterd"), "%", 100.0 * theirs / own, 1);
+    bench.report.add(share.at_most(50.0, "musterd has twice its rate"));
+    Ok(())
+}
+
+/// Returns the highest rate.
+fn measure(bench: &mut BenchRun, host: &LabHost, subject: &str, server: SocketAddr) -> Result<f64> {
+    let (seconds, mut highest) = (bench.amount(5, 2).to_string(), 0.0_f64);
     for (load, limit) in
         [("100 queries at a time", ["-q", "100"]), ("1,000 queries a second", ["-Q", "1000"])]
     {
         let mut dnsperf = host.command("dnsperf");
-        dnsperf.args(["-v", "-s", "169.254.20.10", "-t", "1", "-n", MAX_QUERIES, "-l", &seconds]);
-        let printed = output_of(dnsperf.args(limit).arg("-d").arg(&file))?.success()?;
+        dnsperf.args(["-s", &server.ip().to_string(), "-p", &server.port().to_string()]);
+        dnsperf.args(["-v", "-t", "1", "-n", MAX_QUERIES, "-l", &seconds]).args(limit);
+        let printed = output_of(dnsperf.arg("-d").arg(host.dir().join("queries")))?.success()?;
         let Answers { took, per_second, lost } = Answers::parse(&printed)?;
-        let what = |quantity| (format!("DNS, {load}: {quantity}"), "musterd");
+        let what = |quantity| (format!("DNS, {load}: {quantity}"), subject);
         let rate = Measurement::one(what("answers"), "/s", per_second, took.len());
         bench.report.add(rate.note(format!("{lost} queries lost")));
         bench.report.add(Measurement::spread(what("latency"), "ms", &took, 99));
+        highest = highest.max(per_second);
     }
-    Ok(())
+    Ok(highest)
 }
 
 /// Output of `dnsperf -v`.

@@ -54,7 +54,7 @@ fn running_cluster(
     cost_at_rest(bench, cluster, "cp-", "control-plane node")?;
     let host = &cluster.node("cp-1").host;
     endpoint::run(bench, host, kubeconfig)?;
-    dns::run(bench, host)?;
+    dns::run(bench, cluster, host)?;
     let resident = ResidentMemory::of(pid_of(host, "musterd")?)?.resident;
     let what = ("resident memory after the loads on the endpoint and DNS", "musterd");
     bench.report.add(Measurement::one(what, "MiB", resident, 1));
