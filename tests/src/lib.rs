@@ -22,6 +22,7 @@ pub mod metrics;
 pub mod operator;
 pub mod outages;
 pub mod paused_etcd;
+pub mod pod_network;
 pub mod power_cut;
 pub mod recovery;
 pub mod releases;

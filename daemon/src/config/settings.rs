@@ -165,6 +165,7 @@ impl SettingsController {
         let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());
         status.digest = HEXLOWER.encode(&sum.as_ref()[..6]);
         status.ineffective = agreed::ineffective(&settings, self.role, self.has_kubernetes);
+        status.pod_network = settings.kubernetes.pod_network;
         status.flags = settings.kubernetes.flags;
         status.devices = settings.devices;
     }

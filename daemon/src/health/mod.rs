@@ -12,4 +12,5 @@ pub(crate) mod port_probes;
 mod rollouts;
 pub(crate) mod running_releases;
 pub mod status;
+mod traffic;
 pub(crate) mod warnings;

@@ -15,12 +15,14 @@ use muster_pki::leaf::{ETCD_RENEWAL_AGE, LeafCertificate};
 use muster_release::Digest;
 use muster_state::view::authority_kind;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
+use muster_types::kubernetes::KUBELET;
 use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::port_probes::PortProber;
+use super::traffic;
 use crate::health::status::readiness::{RaftReadiness, ReadinessInputs, unit_reason, waiting_for};
 use crate::health::status::{
     ConfigStatus, NodeLifecycleStage, NodeStatus, OtherClusterContact, PublishedUnit,
@@ -57,7 +59,10 @@ impl NodeStatusProvider {
     pub async fn answer(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
         let mut reply = self.reply();
         if request.probe_ports {
-            reply.port_probes = self.port_prober().probe_all().await;
+            let (ports, paths) =
+                (self.port_prober(), self.status.get(|node| node.kubernetes.paths.clone()));
+            (reply.port_probes, reply.traffic_probes) =
+                tokio::join!(ports.probe_all(), Box::pin(traffic::probe(paths)));
         }
         reply
     }
@@ -124,9 +129,12 @@ impl NodeStatusProvider {
             ..
         } = inputs.node;
         config.problems.extend(kubernetes.manifests);
+        let has_old_network =
+            kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
         let is_outdated = |(unit, flags): &(UnitName, _)| {
             !config.digest.is_empty()
-                && config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
+                && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
+                    || has_old_network && unit.as_str() == KUBELET)
         };
         let outdated = kubernetes
             .started_flags
@@ -153,6 +161,7 @@ impl NodeStatusProvider {
             leaves: self.leaves(operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
             other_clusters,
             port_probes: Vec::new(),
+            traffic_probes: None,
             copied_identities: copied,
             config: Some(config_message(self.name.to_string(), config, outdated)),
             releases: releases.into_iter().map(release_message).collect(),

@@ -10,6 +10,7 @@ pub mod manifest_files;
 mod manifests;
 mod network;
 mod nodes;
+mod pod_network;
 mod saved_spec;
 mod secondary_address;
 mod source;
@@ -39,6 +40,7 @@ use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::error::chain;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, ClusterNetwork, KUBELET, PROXY};
+use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -47,6 +49,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
 use self::images::ImageImporter;
+use self::pod_network::PodNetworkController;
 use self::saved_spec::SavedSpec;
 use self::source::SpecSource;
 use self::unit::UnitController;
@@ -294,23 +297,19 @@ impl KubernetesController {
     fn start_controllers(&self, shared: &Shared, tasks: &mut CriticalTasks) {
         let Shared { host, specs, nodes, .. } = shared;
         let (trust, status) = (&self.node_calls.status.trust, &self.status);
-        let has_bridge = specs.borrow().network.has_bridge;
         // A kubelet may read only its own Node.
         let (client, cache) =
             (KubernetesApiClient::local(specs, KeyFile::ProxyClient), nodes.clone());
         tasks.spawn("node-watch", async move { api::watch::run(client, &cache).await });
-        if has_bridge {
-            tasks.spawn(
-                "pod-network",
-                network::keep_pod_network(
-                    host.clone(),
-                    specs.clone(),
-                    nodes.clone(),
-                    trust.clone(),
-                    status.clone(),
-                ),
-            );
-        }
+        let pod_network = PodNetworkController {
+            host: host.clone(),
+            specs: specs.clone(),
+            nodes: nodes.subscribe(),
+            trust: trust.clone(),
+            status: status.clone(),
+            orders: self.node_calls.orders.clone(),
+        };
+        tasks.spawn("pod-network", pod_network.run());
         if let Some(group) = status.reader().group() {
             let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
             tasks.spawn("manifests", manifests::run(group.clone(), client, status.clone()));
@@ -391,6 +390,7 @@ fn spec_without_keys(
         dns: None,
         is_tainted: false,
         flags: BTreeMap::new(),
+        pod_network: PodNetworkSettings::default(),
         keys: KubernetesKeyFiles::default(),
     }
 }

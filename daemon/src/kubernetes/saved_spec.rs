@@ -12,6 +12,7 @@ use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec};
 use muster_pki::leaf::LeafCertificate;
 use muster_pki::{CertificateDer, Zeroizing};
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UNITS};
+use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeName, Role};
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ struct Record {
     network: ClusterNetwork,
     flags: BTreeMap<String, CommandLineFlags>,
     keys: BTreeMap<String, String>,
+    #[serde(default)]
+    pod_network: PodNetworkSettings,
 }
 
 impl SavedSpec {
@@ -40,10 +43,12 @@ impl SavedSpec {
     }
 
     pub(super) fn write(&self, spec: NodeSpec) -> io::Result<()> {
-        let NodeSpec { name, address, secondary_address, network, flags, keys, .. } = spec;
+        let NodeSpec {
+            name, address, secondary_address, network, flags, keys, pod_network, ..
+        } = spec;
         let flags = flags.into_iter().map(|(unit, flags)| (unit.to_owned(), flags)).collect();
         let keys = KEYS.map(|file| (file.as_str().to_owned(), keys.get(file).to_owned())).into();
-        let record = Record { name, address, secondary_address, network, flags, keys };
+        let record = Record { name, address, secondary_address, network, flags, keys, pod_network };
         Ok(replace_if_changed(
             &self.0,
             &Zeroizing::new(serde_json::to_vec(&record)?),
@@ -53,8 +58,15 @@ impl SavedSpec {
 
     /// Returns `None` if the file is missing or damaged, or its certificates are not valid for this address and time.
     pub(super) fn read(&self, own: IpAddr, now: SystemTime) -> Option<NodeSpec> {
-        let Record { name, address, secondary_address, network, mut flags, keys: mut texts } =
-            serde_json::from_slice(&Zeroizing::new(fs::read(&self.0).ok()?)).ok()?;
+        let Record {
+            name,
+            address,
+            secondary_address,
+            network,
+            mut flags,
+            keys: mut texts,
+            pod_network,
+        } = serde_json::from_slice(&Zeroizing::new(fs::read(&self.0).ok()?)).ok()?;
         let mut keys = KubernetesKeyFiles::default();
         for file in KEYS {
             keys.insert(file, texts.remove(file.as_str())?);
@@ -73,6 +85,7 @@ impl SavedSpec {
             dns: None,
             is_tainted: false,
             flags,
+            pod_network,
             keys,
         };
         (address == own && (client.not_before..client.not_after).contains(&now)).then_some(spec)

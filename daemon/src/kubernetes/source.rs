@@ -15,10 +15,12 @@ use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernete
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
+use muster_state::feature_level::POD_TUNNEL;
 use muster_state::{ClusterState, Command};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CONTROLLER_MANAGER, ClusterNetwork};
+use muster_types::pod_network::PodRouting;
 use muster_types::text::sanitize;
 use muster_types::{NodeId, Role};
 use rand::seq::IteratorRandom as _;
@@ -125,7 +127,8 @@ impl SpecSource {
             self.config.borrow().as_ref().and_then(|config| config.fallback.as_ref())
         {
             let Ok(before) = agreed::of_files(&fallback.files) else { return };
-            spec.flags = before.settings(&self.node.name, self.node.role).kubernetes.flags;
+            let before = before.settings(&self.node.name, self.node.role).kubernetes;
+            (spec.flags, spec.pod_network) = (before.flags, before.pod_network);
         }
         if self.last_saved.as_ref() == Some(&spec) {
             return;
@@ -142,7 +145,8 @@ impl SpecSource {
 
     /// Returns the current spec. Renews the certificates if they are due.
     pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
-        let KubernetesSettings { flags, cert_sans, taints_control_plane, .. } = self.settings()?;
+        let KubernetesSettings { flags, cert_sans, taints_control_plane, pod_network, .. } =
+            self.settings()?;
         let address =
             self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
         let registered =
@@ -199,6 +203,7 @@ impl SpecSource {
             dns: self.settings.as_ref().map(|settings| settings.dns.server.clone()),
             is_tainted: taints_control_plane && self.node.role == Role::ControlPlane,
             flags,
+            pod_network,
             keys,
         })
     }
@@ -302,8 +307,11 @@ impl SpecSource {
              (Muster OS: `musterctl os config` replaces the file)",
         )?;
         let encryption_key = key.expose().parse().map_err(|error| chain(&error))?;
-        let parameters =
+        let mut parameters =
             KubernetesParameters { network: self.file.network.clone(), encryption_key };
+        if parameters.network.routing == PodRouting::Auto && state.feature_level() < POD_TUNNEL {
+            parameters.network.routing = PodRouting::Direct;
+        }
         let command =
             Command::EnableKubernetes(Box::new(EnableKubernetes { parameters, by: self.me }));
         let outcome = group.propose(command).await.map_err(|error| chain(&error))?;
@@ -312,7 +320,8 @@ impl SpecSource {
 
     /// Logs the values in this node's file that have no effect.
     fn compare(&self, agreed: &KubernetesParameters) {
-        if self.file.network != agreed.network {
+        let routing = agreed.network.routing;
+        if (ClusterNetwork { routing, ..self.file.network.clone() }) != agreed.network {
             warn!(agreed = ?agreed.network, "cluster.network of node.yaml is ignored: it cannot be changed");
         }
         if self

@@ -8,7 +8,7 @@ use muster_init::units::UnitHealth::{Healthy, Waiting};
 use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::units::{StartDependency, SupervisedUnit, UnitDefinition};
-use muster_types::kubernetes::API_SERVER;
+use muster_types::kubernetes::{API_SERVER, KUBELET};
 use tokio::sync::watch;
 
 use crate::health::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
@@ -56,6 +56,9 @@ impl UnitController {
             let status = statuses.borrow_and_update().clone();
             self.writer.publish(PublishedUnit { status, blocked, leaves: self.leaves() });
             self.status.set_started_flags(name, unit.started_flags());
+            if name.as_str() == KUBELET {
+                self.status.set_started_pod_network(unit.started_pod_network());
+            }
             self.status.set_started_version(name, unit.started_version());
             match (was_started, is_started) {
                 (false, true) => unit.start().await?,

@@ -35,6 +35,9 @@ pub const SLOT_HOLDS: FeatureLevel = FeatureLevel(5);
 /// The level from which the leader brings nodes to the cluster's release.
 pub const CONVERGENCE: FeatureLevel = FeatureLevel(5);
 
+/// The level of a pod network that starts with a tunnel.
+pub const POD_TUNNEL: FeatureLevel = FeatureLevel(5);
+
 /// The level of [`Command::Recover`].
 pub const RECOVERY: FeatureLevel = FeatureLevel(3);
 
@@ -68,6 +71,7 @@ impl Command {
                 RecordAudit { address: Some(_), .. } | RecordAudit { is_denial: true, .. },
             ) => OPERATOR_CHANGES,
             Self::Report(MemberReport { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
+            Self::EnableKubernetes(enable) if !enable.parameters.network.routing.is_direct() => POD_TUNNEL,
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
             Self::EnableKubernetes(enable) if enable.parameters.network.has_ipv6() => FeatureLevel(3),
             Self::StartRollout(start) if start.options.reboots => IMAGE_UPGRADES,

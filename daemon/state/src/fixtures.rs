@@ -264,6 +264,7 @@ pub fn enable_kubernetes(pods: &str, node: u8) -> Command {
     let network = muster_types::kubernetes::ClusterNetwork {
         pods: pods.parse().expect("a subnet"),
         services: "10.96.0.0/12".parse().expect("a subnet"),
+        routing: muster_types::pod_network::PodRouting::Direct,
         dns_domain: "cluster.local".to_owned(),
         has_bridge: true,
         has_dns: true,

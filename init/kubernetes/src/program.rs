@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use muster_init::logs::LastLines;
 use muster_init::supervisor::Privileges;
 use muster_types::text::sanitize;
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -66,6 +67,24 @@ pub(crate) async fn run_with(
         kind,
         format!("cannot run `{} {}`: {why}", program.display(), arguments.join(" ")),
     ))
+}
+
+/// Runs a command with this input. The error of a failed one has its first line.
+pub(crate) async fn feed(mut command: Command, input: &str) -> io::Result<()> {
+    let name = command.as_std().get_program().display().to_string();
+    let run = async {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn()?;
+        let mut stdin = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        // A program that ends early tells why.
+        let write = async move { stdin.write_all(input.as_bytes()).await.ok() };
+        let output = timeout(TIMEOUT, async { tokio::join!(write, child.wait_with_output()).1 });
+        let Output { status, stdout, stderr } = output.await??;
+        let printed = String::from_utf8_lossy(&[stderr, stdout].concat()).replace("\n ", "");
+        let why = printed.lines().next().map_or_else(|| status.to_string(), sanitize);
+        if status.success() { Ok(()) } else { Err(io::Error::other(why)) }
+    };
+    run.await.map_err(|error| io::Error::new(error.kind(), format!("cannot run {name}: {error}")))
 }
 
 /// Runs a program and returns its last line, if it exits with an error. A killed one has reported none.

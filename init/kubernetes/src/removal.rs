@@ -24,6 +24,8 @@ pub async fn clean_up(host: &KubernetesHost, spec: &NodeSpec) -> Vec<io::Error> 
     }));
     // Another node will get its subnet.
     tokio::fs::remove_file(host.cni_config_dir().join(CNI_CONFIG)).await.ok();
+    // Its filter no longer follows the members.
+    errors.extend(crate::network::delete_tunnel().err());
     tokio::fs::remove_file(DNS_ZONE_FILE).await.ok();
     let units =
         units::of_node(spec.role, &spec.network).filter(|unit| host.runs(unit.name.as_str()));

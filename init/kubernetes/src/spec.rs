@@ -8,6 +8,7 @@ use std::sync::Arc;
 pub(crate) use muster_types::dns::DNS_ADDRESSES;
 use muster_types::dns::DnsSettings;
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UnitDescriptor};
+use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeName, Role};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -40,6 +41,7 @@ pub struct NodeSpec {
     pub is_tainted: bool,
     /// The operator's flags, by the name of their unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
+    pub pod_network: PodNetworkSettings,
     pub keys: KubernetesKeyFiles,
 }
 
@@ -151,6 +153,7 @@ impl NodeSpec {
         let network = ClusterNetwork {
             pods: "10.244.0.0/16".parse().expect("a subnet"),
             services: "10.96.0.0/12".parse().expect("a subnet"),
+            routing: muster_types::pod_network::PodRouting::Direct,
             dns_domain: "cluster.local".to_owned(),
             has_bridge: true,
             has_dns: true,
@@ -167,6 +170,7 @@ impl NodeSpec {
             dns: None,
             is_tainted: false,
             flags: BTreeMap::new(),
+            pod_network: PodNetworkSettings::default(),
             keys: KubernetesKeyFiles::default(),
         }
     }

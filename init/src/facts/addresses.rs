@@ -190,7 +190,8 @@ fn is_local(address: IpAddr) -> bool {
 /// Returns true for the interfaces that Docker, Podman, CNI plugins, kube-proxy, libvirt, LXC and Incus
 /// make, by their default names.
 pub fn is_container_interface(name: &str) -> bool {
-    const PREFIXES: [&str; 16] = [
+    const PREFIXES: [&str; 17] = [
+        "muster-vxlan",
         "docker",
         "podman",
         "cni",

@@ -15,6 +15,7 @@ pub(super) mod kubernetes_settings;
 pub(super) mod machine;
 pub(super) mod os;
 pub(super) mod patches;
+pub(super) mod pod_network;
 pub(super) mod settings;
 pub(super) mod telemetry;
 
@@ -51,6 +52,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
         settings::ALL,
         kubernetes_settings::ALL,
         dns::ALL,
+        pod_network::ALL,
         os::ALL,
         telemetry::ALL,
         patches::ALL,

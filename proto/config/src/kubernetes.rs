@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, CommandLineFlags, KUBELET, SecondarySubnets,
 };
+use muster_types::pod_network::PodNetworkSettings;
 
 use super::SecretText;
 use super::checked::CheckedDocument;
 use super::dns::PodDnsConfig;
+use super::fields::pod_network;
 use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
@@ -41,6 +43,7 @@ impl KubernetesConfig {
                 pods: *pods.first()?,
                 services: *services.first()?,
                 secondary: secondary.map(|(&pods, &services)| SecondarySubnets { pods, services }),
+                routing: document.get(&file::ROUTING),
                 dns_domain: document.get(&file::DNS_DOMAIN),
                 has_bridge: document.get(&file::CNI),
                 has_dns: !document.get(&file::DNS_DISABLED),
@@ -61,6 +64,7 @@ pub struct KubernetesSettings {
     pub dns: PodDnsConfig,
     pub taints_control_plane: bool,
     pub manifests: Vec<Manifest>,
+    pub pod_network: PodNetworkSettings,
     /// URLs of the mirrors of each registry. A registry is a plain file name, and a URL needs no escape in quotes.
     pub mirrors: BTreeMap<String, Vec<String>>,
 }
@@ -244,6 +248,7 @@ impl KubernetesSettings {
             dns,
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
+            pod_network: pod_network::read(tree),
             manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
             mirrors: settings::MIRRORS.find(tree).unwrap_or_default(),
         }
@@ -255,11 +260,12 @@ impl KubernetesSettings {
             .find(|(_, field)| path.starts_with(field.path()))
             .map(|(unit, _)| unit)
             .or_else(|| PodDnsConfig::unit_of(path))
+            .or_else(|| pod_network::has(path).then_some(KUBELET))
     }
 
     /// Every setting that differs from its default, as text, by its path in the document.
     pub fn values(&self) -> BTreeMap<String, String> {
-        let mut values = BTreeMap::new();
+        let mut values = pod_network::values(self.pod_network);
         for (unit, field) in settings::flag_fields() {
             let flags = self.flags.get(unit).into_iter().flatten();
             values
@@ -318,6 +324,7 @@ mod tests {
             ("network: {serviceSubnet: 239.1.0.0/16}", "has multicast addresses"),
             ("network: {serviceSubnet: 'ff05::/112'}", "has multicast addresses"),
             ("network: {serviceSubnet: 127.1.0.0/16}", "has loopback addresses"),
+            ("network: {routing: bgp}", "not one of auto, direct, vxlan"),
             ("network: {cni: {name: flannel}}", "not one of bridge, none"),
             ("secretboxEncryptionSecret: hunter2", "not 32 bytes in base64"),
         ] {
@@ -396,6 +403,7 @@ mod tests {
                 pods: subnet("fd00::/56"),
                 services: subnet("fd01::/112"),
             }),
+            routing: muster_types::pod_network::PodRouting::Auto,
             dns_domain: "cluster.local".to_owned(),
             has_bridge: true,
             has_dns: true,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::pod_network::PodRouting;
 use crate::subnet::Subnet;
 
 /// Port of the API server on every control-plane node.
@@ -224,6 +225,9 @@ pub struct ClusterNetwork {
     /// The subnets of the other address family, with dual stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secondary: Option<SecondarySubnets>,
+    /// It holds unless the cluster's configuration has another.
+    #[serde(default, skip_serializing_if = "PodRouting::is_direct")]
+    pub routing: PodRouting,
 }
 
 /// The subnets of a cluster's second address family.

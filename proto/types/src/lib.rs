@@ -16,6 +16,7 @@ mod node_map;
 mod node_selector;
 pub mod number;
 mod operator_key;
+pub mod pod_network;
 pub mod rate;
 pub mod role;
 mod subnet;

@@ -24,6 +24,7 @@ mod kubernetes;
 mod members;
 mod metrics;
 mod operators;
+mod pod_network;
 mod rollouts;
 mod scale;
 mod spreading;
@@ -83,6 +84,11 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "dns-zone",
         about: "time and memory of the zone of 1,000 and 10,000 services",
         run: dns_zone::run,
+    },
+    BenchSection {
+        name: "routes",
+        about: "pod-to-pod throughput next to a hand-made VXLAN link; routes to 100 and 1,000 Nodes",
+        run: pod_network::run,
     },
     BenchSection {
         name: "operators",

@@ -20,6 +20,8 @@ mod other_network;
 mod proxy;
 mod restore;
 mod rotation;
+mod routed;
 mod runtime_upgrade;
 mod status;
+mod tunnel;
 mod upgrade;

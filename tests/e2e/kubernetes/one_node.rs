@@ -44,7 +44,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         }
         kubectl.deploy::<1>()?;
         kubectl.until_served()?;
-        kubectl.until("exec deployment/web -- cat /sys/class/net/eth0/mtu", "1450")?;
+        kubectl.until("exec deployment/web -- cat /sys/class/net/eth0/mtu", "1400")?;
         // The upstream has no route to pods: their packets are masqueraded.
         kubectl
             .run(&format!(

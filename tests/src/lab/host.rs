@@ -177,6 +177,11 @@ impl LabHost {
         self.dir.join("clock")
     }
 
+    /// Runs a script in this host's network, and returns its output. It ends at the first failure.
+    pub fn script(&self, script: &str) -> Result<String> {
+        run("ip", &["netns", "exec", &self.namespace, "sh", "-ec", script])
+    }
+
     /// Starts `command` (made by [`LabHost::command`]) with its output in `DIR/<log>.log`.
     pub fn spawn(&self, command: Command, log: &str) -> Result<LabProcess> {
         LabProcess::spawn(command, &self.dir.join(format!("{log}.log")))

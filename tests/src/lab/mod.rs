@@ -8,6 +8,7 @@ mod inside;
 mod mounts;
 mod nat;
 mod process;
+mod router;
 mod slow;
 mod traffic;
 

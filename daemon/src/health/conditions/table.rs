@@ -6,7 +6,7 @@ use crate::health::finding::RuleOutcome::{Omitted, Unknown};
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::InputCost::{Local, Probes, Status};
 use crate::health::inputs::{HealthInputs, InputCost};
-use crate::health::{checks, etcd, rollouts, warnings};
+use crate::health::{checks, etcd, rollouts, traffic, warnings};
 
 /// The effect of a finding on `musterctl health`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,6 +143,30 @@ pub(super) const CONDITIONS: &[Condition] = &[
         cost: Probes,
         next: "etcd snapshot FILE -n NODE",
         rule: |of| of.probes.differences.clone().map_or(Omitted, found),
+    },
+    Condition {
+        id: "pod-traffic",
+        name: "packets of pods reach other nodes",
+        severity: Failure,
+        cost: Probes,
+        next: "routes -n NODE",
+        rule: traffic::pods,
+    },
+    Condition {
+        id: "service-traffic",
+        name: "nodes reach Services",
+        severity: Failure,
+        cost: Probes,
+        next: "logs kube-proxy -n NODE",
+        rule: traffic::services,
+    },
+    Condition {
+        id: "dns-traffic",
+        name: "DNS for pods answers",
+        severity: Failure,
+        cost: Probes,
+        next: "logs musterd -n NODE",
+        rule: traffic::dns,
     },
     Condition {
         id: "clock-skew",

@@ -16,6 +16,7 @@ pub struct ConfigStatus {
     pub digest: String,
     /// The flags that it has for each unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
+    pub pod_network: muster_types::pod_network::PodNetworkSettings,
     /// Muster OS has other settings than those that it has booted with.
     pub needs_reboot: bool,
     /// The devices that it requires.

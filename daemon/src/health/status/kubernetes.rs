@@ -7,9 +7,11 @@ use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsCounters;
+use muster_kubernetes::network::NetworkPaths;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_types::kubernetes::CommandLineFlags;
+use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeId, NodeName, UnixMillis};
 use tracing::info;
 
@@ -44,6 +46,10 @@ pub struct KubernetesStatus {
     pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
     pub started_flags: BTreeMap<UnitName, CommandLineFlags>,
+    /// The settings of the pod network that kubelet was started with.
+    pub started_pod_network: Option<PodNetworkSettings>,
+    /// `None` until the routes are set.
+    pub paths: Option<Arc<NetworkPaths>>,
     /// The version that each unit was started with; `None` before its first start.
     pub versions: BTreeMap<UnitName, Option<ProgramVersion>>,
     /// On a control-plane node: the holders of the disruption slot that must be drained.
@@ -87,6 +93,14 @@ impl StatusWriter {
     pub fn set_started_flags(&self, unit: UnitName, flags: Option<CommandLineFlags>) {
         let Some(flags) = flags else { return };
         self.set(|node| node.kubernetes.started_flags.entry(unit).or_default(), flags);
+    }
+
+    pub fn set_started_pod_network(&self, settings: Option<PodNetworkSettings>) {
+        self.set(|node| &mut node.kubernetes.started_pod_network, settings);
+    }
+
+    pub fn set_network_paths(&self, paths: NetworkPaths) {
+        self.set(|node| &mut node.kubernetes.paths, Some(Arc::new(paths)));
     }
 
     pub fn set_started_version(&self, unit: UnitName, version: Option<ProgramVersion>) {

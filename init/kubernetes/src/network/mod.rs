@@ -1,7 +1,18 @@
-//! The built-in pod network: a bridge on each node, and a route to the pods of each other node. Packets between
-//! pods are neither encapsulated nor translated, so all nodes must be on one link.
+//! The built-in pod network: a bridge on each node, and a route to the pods of each other node, directly or through
+//! VXLAN. Packets between pods are never translated. Every step compares with the kernel, so a repetition repairs.
 
+mod attachments;
+mod bridge;
+mod echo;
+mod firewall;
 pub(crate) mod kernel;
+mod links;
+mod local;
+mod nft;
+mod probes;
+mod proxy_rules;
+mod routes;
+mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,40 +22,60 @@ use std::{fs, io};
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_init::facts::is_container_interface;
 use muster_types::Subnet;
-use muster_types::error::chain;
+use muster_types::pod_network::PodRouting;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
-use tracing::debug;
 
+pub(crate) use self::firewall::filter_of;
+pub use self::firewall::{Firewall, FirewallState};
+use self::links::Link;
+pub(crate) use self::local::BRIDGE_NAME;
+pub use self::local::{LocalNetwork, TUNNEL_PORT};
+use self::probes::PodPath;
+pub use self::probes::{BrokenPaths, NetworkPaths};
+pub use self::proxy_rules::{ProxyRules, ProxyWatchdog};
+use self::routes::{NextHop, RouteTable};
+use self::tunnel::Tunnel;
+pub(crate) use self::tunnel::delete as delete_tunnel;
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchedObjects;
 use crate::host::{CNI_CONFIG, KubernetesHost, failed};
 use crate::program;
-use crate::spec::NodeSpec;
 
 /// Kernel parameters of bridges. With its filter on, services work between the pods of one node.
 pub(crate) const BRIDGE: &str = "/proc/sys/net/bridge";
 
-/// Name of the bridge that the pods of a node are on.
-const BRIDGE_NAME: &str = "cni0";
-
 /// Kernel parameters of IPv6, in a directory for each interface.
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
 
-/// The pod network as one node needs it.
+/// The MTU that is assumed for a node whose address is on the loopback interface.
+const ETHERNET_MTU: u32 = 1500;
+
+/// The pod network as one node needs it. With another pod network, only the route to Services and the address of DNS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodNetwork {
-    address: IpAddr,
-    /// Address of DNS for pods, if Muster runs it.
-    dns: Option<IpAddr>,
-    /// One for each address family.
-    all: Vec<Subnet>,
+    local: LocalNetwork,
     /// Empty until Kubernetes has assigned them.
     own: Vec<Subnet>,
     /// The node of each other subnet.
-    routes: BTreeMap<Subnet, IpAddr>,
-    /// The name of the member of each of these gateways.
-    gateways: BTreeSet<(IpAddr, String)>,
+    peers: BTreeMap<Subnet, Peer>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Peer {
+    name: String,
+    /// Its end of the tunnel.
+    address: IpAddr,
+    /// Its address of the subnet's family, for a direct route.
+    gateway: Option<IpAddr>,
+}
+
+/// The result of applying a plan.
+#[derive(Debug)]
+pub struct AppliedNetwork {
+    pub paths: NetworkPaths,
+    /// The reason by the name of each node whose pods have no route.
+    pub unrouted: BTreeMap<String, String>,
 }
 
 impl PodNetwork {
@@ -52,142 +83,135 @@ impl PodNetwork {
     /// Node with any subnet, so one that is outside of the cluster's, or overlaps that of an older Node, is ignored.
     /// The directory has no addresses of the second family, so there a member's kubelet names its own gateway.
     pub fn plan(
-        spec: &NodeSpec,
+        local: LocalNetwork,
         nodes: &WatchedObjects<KubernetesNode>,
         members: &BTreeMap<&str, IpAddr>,
     ) -> Self {
-        let mut plan = Self {
-            address: spec.address,
-            dns: spec.network.has_dns.then(|| spec.dns_address()),
-            all: spec.network.pod_subnets().collect(),
-            own: Vec::new(),
-            routes: BTreeMap::new(),
-            gateways: BTreeSet::new(),
-        };
-        let (mut nodes, mut taken) = (Vec::from_iter(nodes), BTreeSet::<Subnet>::new());
+        let mut plan = Self { local, own: Vec::new(), peers: BTreeMap::new() };
+        let mut nodes: Vec<_> = nodes.iter().filter(|_| plan.local.cluster.has_bridge).collect();
         nodes.sort_by_key(|(_, node)| &node.created);
         let subnets = nodes.into_iter().flat_map(|((_, name), node)| {
             node.pods.iter().map(move |pods| (name, &node.addresses, *pods))
         });
+        let mut taken = BTreeSet::<Subnet>::new();
         for (name, reported, pods) in subnets {
             let neighbours = [taken.range(..pods).next_back(), taken.range(pods..).next()];
-            if !plan.all.iter().any(|all| all.covers(&pods))
+            if !plan.local.cluster.pod_subnets().any(|all| all.covers(&pods))
                 || neighbours.into_iter().flatten().any(|other| other.overlaps(&pods))
             {
                 continue;
             }
             taken.insert(pods);
-            if name == spec.name.as_str() {
+            // This node may have got the last address of a member that is down.
+            let is_other = |address: &IpAddr| plan.local.addresses().all(|own| own != *address);
+            if name == plan.local.name.as_str() {
                 plan.own.push(pods);
-            } else if let Some(address) = members.get(name.as_str()) {
-                let via = [address]
-                    .into_iter()
-                    .chain(reported)
-                    .find(|via| via.is_ipv6() == pods.is_ipv6());
-                // This node may have got the last address of a member that is down.
-                let via = via.filter(|via| spec.addresses().all(|own| own != **via));
-                plan.routes.extend(via.map(|via| (pods, *via)));
-                plan.gateways.extend(via.map(|via| (*via, name.clone())));
+            } else if let Some(address) = members.get(name.as_str()).copied().filter(is_other) {
+                let mut addresses = [address].into_iter().chain(reported.iter().copied());
+                let gateway =
+                    addresses.find(|via| via.is_ipv6() == pods.is_ipv6()).filter(is_other);
+                plan.peers.insert(pods, Peer { name: name.clone(), address, gateway });
             }
         }
         plan
     }
 
-    /// Returns true if the pods of this member are routed to this address.
-    pub fn is_gateway(&self, member: &str, address: IpAddr) -> bool {
-        self.gateways.contains(&(address, member.to_owned()))
-    }
-
-    /// Returns true for an address of the bridge in an IPv6 subnet that this node had before it joined again. The
-    /// plugin replaces only an IPv4 address. The old subnet may be another node's by now.
-    fn is_stale(&self, address: IpAddr) -> bool {
-        let is_in = |subnets: &[Subnet]| subnets.iter().any(|subnet| subnet.contains(address));
-        address.is_ipv6() && is_in(&self.all) && !is_in(&self.own)
-    }
-
-    /// Returns true if this node has just got its subnets. The plan before has added the same filter rules, and the
-    /// configuration of the plugins is urgent: an old kubelet looks for it once at that moment, and then after 10 s.
-    fn adds_first_subnet(&self, before: Option<&Self>) -> bool {
-        !self.own.is_empty()
-            && before.is_some_and(|before| before.own.is_empty() && before.all == self.all)
-    }
-
-    /// Makes this machine match the plan. Returns the gateways that the kernel refuses, with the reasons.
-    /// `before`: the last plan, if it was applied without an error.
+    /// Makes this machine match the plan, and configures the CNI plugins.
     pub async fn apply(
         &self,
         host: &KubernetesHost,
-        before: Option<&Self>,
-    ) -> io::Result<Vec<(IpAddr, String)>> {
-        if !Path::new(BRIDGE).exists() {
+        firewall: &FirewallState,
+    ) -> io::Result<AppliedNetwork> {
+        if self.local.cluster.has_bridge && !Path::new(BRIDGE).exists() {
             program::run(&host.program("modprobe"), &["br_netfilter"]).await?;
         }
-        if !self.adds_first_subnet(before) {
-            for pods in &self.all {
-                add_filter_rules(host, *pods).await?;
-            }
-            // Pods work without this rule, so a kernel that rejects it holds back nothing.
-            if let Some(dns) = self.dns
-                && let Err(error) = drop_refusals(host, dns).await
-            {
-                debug!(error = chain(&error), "DNS queries are refused while musterd restarts");
-            }
-        }
-        let (this, dir) = (self.clone(), host.cni_config_dir());
+        let (this, firewall, dir) = (self.clone(), firewall.clone(), host.cni_config_dir());
         spawn_blocking(move || {
-            this.all.iter().try_for_each(|pods| enable_forwarding(*pods))?;
-            if this.own.iter().any(Subnet::is_ipv6) {
-                kernel::delete_addresses(BRIDGE_NAME, |address| this.is_stale(address))?;
-            }
-            let refused = kernel::set_routes(&this.routes)?;
+            let applied = this.configure(&firewall)?;
             if !this.own.is_empty() {
-                let (_, mtu) = kernel::interface_with(this.address)?;
-                let config = cni_config(&this.own, mtu);
+                let config = cni_config(&this.own, applied.paths.mtu).to_string();
                 create_private_directory(dir)?;
-                replace_if_changed(
-                    &dir.join(CNI_CONFIG),
-                    config.to_string().as_bytes(),
-                    PRIVATE_MODE,
-                )?;
+                replace_if_changed(&dir.join(CNI_CONFIG), config.as_bytes(), PRIVATE_MODE)?;
             }
-            Ok(refused)
+            Ok(applied)
         })
         .await?
     }
-}
 
-pub(crate) const fn filter_of(pods: Subnet) -> &'static str {
-    if pods.is_ipv6() { "ip6tables" } else { "iptables" }
-}
-
-/// Lets the packets of pods pass, and masquerades those that leave the cluster.
-async fn add_filter_rules(host: &KubernetesHost, pods: Subnet) -> io::Result<()> {
-    let iptables = host.program(filter_of(pods));
-    for rule in [
-        format!("POSTROUTING -t nat -s {pods} ! -d {pods} -j MASQUERADE"),
-        format!("FORWARD -s {pods} -j ACCEPT"),
-        format!("FORWARD -d {pods} -j ACCEPT"),
-    ] {
-        add_rule(&iptables, &rule).await?;
+    /// Makes the links, addresses and routes of this thread's network namespace match the plan. Blocks.
+    pub fn configure(&self, firewall: &FirewallState) -> io::Result<AppliedNetwork> {
+        let Self { local, own, .. } = self;
+        local.dns().map_or(Ok(()), kernel::add_local_address)?;
+        if local.cluster.has_bridge {
+            local.cluster.pod_subnets().try_for_each(enable_forwarding)?;
+        }
+        let (links, (name, link_mtu)) = (Link::all()?, kernel::interface_with(local.address)?);
+        let link_mtu = if name == "lo" { ETHERNET_MTU } else { link_mtu };
+        let mtu = local.pod_mtu(link_mtu);
+        let bridge =
+            (!own.is_empty()).then(|| bridge::ensure(local, own, mtu, &links)).transpose()?;
+        let mut tunnel = match &firewall.tunnel_problem {
+            _ if !(local.cluster.has_bridge && local.wants_tunnel()) => Err(String::new()),
+            Some(why) => Err(format!("VXLAN needs nftables: {why}")),
+            None => Tunnel::ensure(local, own, link_mtu).map_err(|error| error.to_string()),
+        };
+        let table = RouteTable::read()?;
+        let uplink = links.iter().find(|link| link.name == name).map(|link| link.index);
+        let mut routes = self.local_routes(&table, uplink, bridge);
+        let ethernet: BTreeSet<_> =
+            links.iter().filter(|l| l.is_ethernet).map(|l| l.index).collect();
+        let is_on_link = |via| table.link_of(via).is_some_and(|link| ethernet.contains(&link));
+        let (mut peers, mut unrouted) = (Vec::new(), BTreeMap::new());
+        for (pods, peer) in &self.peers {
+            let is_tunnelled = peer.address.is_ipv6() == local.address.is_ipv6()
+                && match local.routing() {
+                    PodRouting::Direct => false,
+                    PodRouting::Auto => !peer.gateway.is_some_and(is_on_link),
+                    PodRouting::Vxlan => true,
+                };
+            match (is_tunnelled, &mut tunnel) {
+                (true, Ok(tunnel)) => {
+                    routes.insert(*pods, tunnel.add_peer(*pods, &peer.name, peer.address));
+                }
+                (true, Err(why)) => _ = unrouted.insert(peer.name.clone(), why.clone()),
+                (false, _) if peer.gateway.is_some() => {
+                    routes.insert(*pods, NextHop { gateway: peer.gateway, ..NextHop::default() });
+                }
+                (false, _) => {}
+            }
+            peers.push(PodPath { node: peer.name.clone(), pods: *pods, is_tunnelled });
+        }
+        tunnel.as_ref().map_or(Ok(()), Tunnel::set_entries)?;
+        for (to, error) in table.replace(routes)? {
+            let Some(peer) = self.peers.get(&to) else {
+                return Err(failed(format!("add a route to {to}"))(error));
+            };
+            let remedy = "; with cluster.network.routing `direct`, all nodes must be on one link";
+            let remedy = if local.routing().is_direct() { remedy } else { "" };
+            unrouted.insert(peer.name.clone(), format!("{error}{remedy}"));
+        }
+        let paths = NetworkPaths { local: local.clone(), own: own.clone(), mtu, peers };
+        Ok(AppliedNetwork { paths, unrouted })
     }
-    Ok(())
-}
 
-/// Drops the kernel's refusal of a query that arrives while `musterd` restarts. A resolver repeats a query without an
-/// answer, but fails at once after a refusal.
-async fn drop_refusals(host: &KubernetesHost, dns: IpAddr) -> io::Result<()> {
-    let (filter, icmp) = if dns.is_ipv6() { ("ip6tables", "icmpv6") } else { ("iptables", "icmp") };
-    let rule = format!("OUTPUT -s {dns} -p {icmp} --{icmp}-type port-unreachable -j DROP");
-    add_rule(&host.program(filter), &rule).await
-}
-
-/// Appends a rule unless it exists.
-async fn add_rule(iptables: &Path, rule: &str) -> io::Result<()> {
-    let with = |action| ["-w", action].into_iter().chain(rule.split(' ')).collect::<Vec<_>>();
-    if program::run(iptables, &with("-C")).await.is_err() {
-        program::run(iptables, &with("-A")).await?;
+    /// Returns the routes to this node's pods and to Services, where the machine has none. The kernel looks for a
+    /// route before kube-proxy's rules change the destination.
+    fn local_routes(
+        &self,
+        table: &RouteTable,
+        uplink: Option<u32>,
+        bridge: Option<u32>,
+    ) -> BTreeMap<Subnet, NextHop> {
+        let cluster = &self.local.cluster;
+        let services = cluster.service_subnets().zip(self.local.addresses());
+        let services = services
+            .filter(|(to, _)| cluster.has_proxy && !table.covers(*to))
+            .map(|(to, own)| (to, NextHop { gateway: None, link: uplink, source: Some(own) }));
+        let pods = (self.own.iter())
+            .filter(|pods| bridge.is_some_and(|bridge| !table.leads_to(**pods, bridge)))
+            .map(|pods| (*pods, NextHop { link: bridge, ..NextHop::default() }));
+        services.chain(pods).collect()
     }
-    Ok(())
 }
 
 /// Makes this machine a router for the address family of a subnet. Blocks.
@@ -221,7 +245,7 @@ fn cni_config(own: &[Subnet], mtu: u32) -> Value {
     let ranges: Vec<_> = own.iter().map(|subnet| json!([{"subnet": subnet}])).collect();
     json!({
         "cniVersion": "0.4.0",
-        "name": "muster",
+        "name": attachments::NETWORK_NAME,
         "plugins": [
             {
                 "type": "bridge",
@@ -241,6 +265,12 @@ fn cni_config(own: &[Subnet], mtu: u32) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::NodeSpec;
+
+    fn gateways(plan: &PodNetwork) -> Vec<String> {
+        let line = |(to, peer): (_, &Peer)| format!("{to} {}", peer.gateway.unwrap());
+        plan.peers.iter().map(line).collect()
+    }
 
     #[test]
     fn only_members_get_routes_and_only_for_addresses_of_other_nodes_pods() {
@@ -268,9 +298,13 @@ mod tests {
         });
         let address = IpAddr::from([10, 0, 0, 2]);
         let members = ["a-thief", "honest", "outside", "inside"].map(|name| (name, address));
-        let plan = PodNetwork::plan(&NodeSpec::example(), &nodes.into(), &members.into());
+        let plan = PodNetwork::plan(
+            LocalNetwork::new(&NodeSpec::example(), None),
+            &nodes.into(),
+            &members.into(),
+        );
         assert_eq!(plan.own, ["10.244.0.0/24".parse().unwrap()]);
-        assert_eq!(plan.routes, [("10.244.1.0/24".parse().unwrap(), address)].into());
+        assert_eq!(gateways(&plan), ["10.244.1.0/24 10.0.0.2"]);
     }
 
     #[test]
@@ -285,9 +319,12 @@ mod tests {
         }));
         let nodes = [((String::new(), "other".to_owned()), node)].into();
         let members = [("other", [10, 0, 0, 2].into())].into();
-        let plan = PodNetwork::plan(&NodeSpec::with_dual_stack(), &nodes, &members);
-        let routes: Vec<_> = plan.routes.iter().map(|(to, via)| format!("{to} {via}")).collect();
-        assert_eq!(routes, ["10.244.1.0/24 10.0.0.2", "fd00:1:0:1::/64 fd00::2"]);
+        let plan = PodNetwork::plan(
+            LocalNetwork::new(&NodeSpec::with_dual_stack(), None),
+            &nodes,
+            &members,
+        );
+        assert_eq!(gateways(&plan), ["10.244.1.0/24 10.0.0.2", "fd00:1:0:1::/64 fd00::2"]);
     }
 
     /// The bug: the kernel refuses such a route of IPv6, so the node was not ready.
@@ -299,34 +336,11 @@ mod tests {
         }));
         let (spec, nodes) =
             (NodeSpec::with_dual_stack(), [((String::new(), "dead".to_owned()), node)].into());
-        let plan = PodNetwork::plan(&spec, &nodes, &[("dead", spec.address)].into());
-        assert_eq!((plan.routes, plan.gateways), Default::default());
-    }
-
-    #[test]
-    fn the_filter_rules_are_checked_except_right_after_a_plan_without_a_subnet() {
-        let without =
-            PodNetwork::plan(&NodeSpec::example(), &WatchedObjects::new(), &BTreeMap::new());
-        let with = PodNetwork { own: vec!["10.244.0.0/24".parse().unwrap()], ..without.clone() };
-        assert!(with.adds_first_subnet(Some(&without)));
-        assert!(!with.adds_first_subnet(None) && !with.adds_first_subnet(Some(&with)));
-        assert!(!without.adds_first_subnet(Some(&without)));
-    }
-
-    /// The bug: the bridge kept the old subnet, and with it the route to what became the pods of another node.
-    #[test]
-    fn only_an_address_of_an_earlier_ipv6_subnet_is_deleted_from_the_bridge() {
-        let subnets = |texts: [&str; 2]| texts.map(|text| text.parse::<Subnet>().unwrap()).to_vec();
-        let plan = PodNetwork {
-            address: [10, 0, 0, 1].into(),
-            dns: None,
-            all: subnets(["10.244.0.0/16", "fd00:1::/56"]),
-            own: subnets(["10.244.2.0/24", "fd00:1:0:2::/64"]),
-            routes: BTreeMap::new(),
-            gateways: BTreeSet::new(),
-        };
-        let addresses = ["fd00:1:0:1::1", "fd00:1:0:2::1", "fe80::1", "10.244.2.1"];
-        let stale = addresses.map(|text| plan.is_stale(text.parse().unwrap()));
-        assert_eq!(stale, [true, false, false, false]);
+        let plan = PodNetwork::plan(
+            LocalNetwork::new(&spec, None),
+            &nodes,
+            &[("dead", spec.address)].into(),
+        );
+        assert_eq!(plan.peers, BTreeMap::new());
     }
 }

@@ -11,6 +11,7 @@ use muster_init::units::ProgramVersion;
 use muster_init::units::{UnitHealth, UnitStatus};
 use muster_types::error::chain;
 use muster_types::kubernetes::{CommandLineFlags, KUBELET};
+use muster_types::pod_network::PodNetworkSettings;
 use muster_types::text::sanitize;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -91,6 +92,11 @@ impl SupervisedUnit {
             .borrow()
             .as_ref()
             .map(|(_, spec)| spec.flags.get(unit.name.as_str()).cloned().unwrap_or_default())
+    }
+
+    /// Returns the settings of the pod network at its last start; `None` before the first.
+    pub fn started_pod_network(&self) -> Option<PodNetworkSettings> {
+        self.launcher.started.borrow().as_ref().map(|(_, spec)| spec.pod_network)
     }
 
     /// Returns the version of the program at its last start; `None` before the first.

@@ -8,8 +8,10 @@ use super::super::field::RestartTarget::Musterd;
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
 use super::super::{SecretText, kind};
 use super::cluster::SAME_FOR_ALL;
+use super::pod_network::ROUTING_KIND;
 use super::table;
 use muster_types::Subnet;
+use muster_types::pod_network::PodRouting;
 
 table! {
     BINARIES: Option<PathBuf> =
@@ -63,8 +65,13 @@ table! {
         Field::with_default("cluster.network.cni.name", &kind::CNI, "bridge")
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::BirthOnly)
-        .doc("Pod network: the built-in one, or none if you install another.")
-        .note("`bridge` needs all nodes on one link.");
+        .doc("Pod network: the built-in one, or none if you install another.");
+
+    ROUTING: PodRouting =
+        Field::with_default("cluster.network.routing", &ROUTING_KIND, "auto")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(ChangeImpact::BirthOnly)
+        .doc("Way of packets to the pods of other nodes. The cluster's configuration can change it later.");
 
     DNS_DISABLED: bool =
         Field::with_default("cluster.network.dns.disabled", &kind::BOOLEAN, "false")

@@ -1,0 +1,175 @@
+//! Controller of this node's pod network and of kube-proxy's rules. It restores whatever something else has removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_init::units::{UnitName, UnitPhase};
+use muster_kubernetes::api::nodes::KubernetesNode;
+use muster_kubernetes::api::watch::WatchedObjects;
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::network::{
+    Firewall, FirewallState, LocalNetwork, PodNetwork, ProxyRules, ProxyWatchdog,
+};
+use muster_kubernetes::preflight::secondary_address;
+use muster_kubernetes::spec::SpecReceiver;
+use muster_transport::endpoint::ClusterTrust;
+use muster_types::kubernetes::PROXY;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::warn;
+
+use crate::health::status::{BuiltinKubernetesService, StatusWriter};
+use crate::machine::unit_orders::UnitOrders;
+
+/// Interval at which the machine is compared with the plan. With a restart of kube-proxy, a repair must fit into 15 s.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Interval at which the first rules of a new kube-proxy are looked for.
+const PROXY_INTERVAL: Duration = Duration::from_millis(400);
+
+/// Inputs and outputs of the controller.
+pub(super) struct PodNetworkController {
+    pub(super) host: KubernetesHost,
+    pub(super) specs: SpecReceiver,
+    pub(super) nodes: watch::Receiver<Option<WatchedObjects<KubernetesNode>>>,
+    pub(super) trust: watch::Receiver<Arc<ClusterTrust>>,
+    pub(super) status: StatusWriter,
+    pub(super) orders: UnitOrders,
+}
+
+/// The last inputs and results. Only a repair repeats a step whose inputs are the same.
+#[derive(Default)]
+struct Applied {
+    firewall: Firewall,
+    filtered_for: Option<(LocalNetwork, BTreeSet<IpAddr>)>,
+    filter: FirewallState,
+    plan: Option<PodNetwork>,
+    unrouted: BTreeMap<String, String>,
+    problem: Option<String>,
+}
+
+impl PodNetworkController {
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) {
+        let (mut applied, mut watchdog) = (Applied::default(), ProxyWatchdog::default());
+        let (mut repair_at, mut was_flushed) = (Instant::now(), false);
+        loop {
+            let is_repair = Instant::now() >= repair_at;
+            if is_repair {
+                (applied.filtered_for, applied.plan) = (None, None);
+                repair_at = Instant::now() + REPAIR_INTERVAL;
+            }
+            let started = self.status.reader().get(|node| node.kubernetes.started_pod_network);
+            let local = LocalNetwork::new(&self.specs.borrow_and_update(), started);
+            let trust = Arc::clone(&self.trust.borrow_and_update());
+            if local.cluster.has_bridge {
+                self.keep_filter(&local, &trust, &mut applied).await;
+                was_flushed |= std::mem::take(&mut applied.filter.was_flushed);
+            }
+            if local.cluster.has_proxy && (is_repair || watchdog.expects_rules()) {
+                self.keep_proxy(&local, &mut watchdog, std::mem::take(&mut was_flushed)).await;
+            }
+            self.keep_routes(&local, &trust, &mut applied).await;
+            if local.cluster.has_bridge {
+                let problem =
+                    problem(&local, &applied).map(|why| format!("the pod network: {why}"));
+                let problem = problem.or_else(|| unrouted_control_plane(&trust, &applied.unrouted));
+                let part = BuiltinKubernetesService::PodNetwork;
+                self.status.set_kubernetes_waiting(part, problem.as_deref());
+            }
+            tokio::select! {
+                Ok(()) = self.nodes.changed() => {}
+                Ok(()) = self.trust.changed() => {}
+                Ok(()) = self.specs.changed() => {}
+                () = sleep_until(repair_at) => {}
+                () = sleep(PROXY_INTERVAL), if watchdog.expects_rules() => {}
+            }
+        }
+    }
+
+    async fn keep_filter(&self, local: &LocalNetwork, trust: &ClusterTrust, applied: &mut Applied) {
+        let members = trust.directory.values().flat_map(|peer| &peer.addresses);
+        let inputs = (local.clone(), members.map(SocketAddr::ip).collect());
+        if applied.filtered_for.as_ref() != Some(&inputs) {
+            applied.filter = applied.firewall.apply(&self.host, local, &inputs.1).await;
+            applied.filtered_for = Some(inputs);
+        }
+    }
+
+    /// Until the Nodes are known, the routes of an earlier process stay.
+    async fn keep_routes(
+        &mut self,
+        local: &LocalNetwork,
+        trust: &ClusterTrust,
+        applied: &mut Applied,
+    ) {
+        let members = (trust.directory.values())
+            .filter_map(|peer| Some((peer.name.as_str(), peer.addresses.first()?.ip())));
+        let plan = (self.nodes.borrow_and_update().as_ref())
+            .map(|nodes| PodNetwork::plan(local.clone(), nodes, &members.collect()));
+        let Some(plan) = plan.filter(|plan| applied.plan.as_ref() != Some(plan)) else { return };
+        match plan.apply(&self.host, &applied.filter).await {
+            Ok(network) => {
+                if network.unrouted != applied.unrouted && !network.unrouted.is_empty() {
+                    warn!(nodes = ?network.unrouted, "no route to the pods of some nodes");
+                }
+                self.status.set_network_paths(network.paths);
+                (applied.unrouted, applied.problem) = (network.unrouted, None);
+            }
+            Err(error) => {
+                if applied.problem.replace(error.to_string()).is_none() {
+                    warn!(%error, "cannot configure the links and routes for pods");
+                }
+            }
+        }
+        applied.plan = Some(plan);
+    }
+
+    async fn keep_proxy(
+        &self,
+        local: &LocalNetwork,
+        watchdog: &mut ProxyWatchdog,
+        was_flushed: bool,
+    ) {
+        let proxy = UnitName::new(PROXY);
+        let running = || {
+            self.status.reader().get(|node| {
+                let status = &node.units.get(&proxy)?.status;
+                status.pid.filter(|_| status.phase == UnitPhase::Running)
+            })
+        };
+        let Some(pid) = running() else { return };
+        let rules = match (watchdog.has_rules(&self.host, &local.cluster).await, was_flushed) {
+            (true, _) => ProxyRules::Present,
+            (false, true) => ProxyRules::Flushed,
+            (false, false) => ProxyRules::Missing,
+        };
+        if running() == Some(pid)
+            && !self.orders.watch(proxy).get().is_stopped
+            && watchdog.step(pid, rules, Instant::now().into_std())
+        {
+            warn!("kube-proxy's rules are missing; restarting it");
+            self.orders.restart(proxy);
+        }
+    }
+}
+
+fn problem(local: &LocalNetwork, applied: &Applied) -> Option<String> {
+    let known = applied.filter.problem.clone().or_else(|| applied.problem.clone());
+    known.or_else(|| {
+        secondary_address(&local.cluster, local.address, local.secondary_address.as_slice()).err()
+    })
+}
+
+/// Returns the problem of a node without a route to the pods of a control-plane node. A worker on another link
+/// reports that itself, and must not keep all other nodes from being ready.
+fn unrouted_control_plane(
+    trust: &ClusterTrust,
+    unrouted: &BTreeMap<String, String>,
+) -> Option<String> {
+    trust.control_plane().find_map(|(_, peer)| {
+        Some(format!("a route to the pods of {}: {}", peer.name, unrouted.get(peer.name.as_str())?))
+    })
+}

@@ -1,0 +1,112 @@
+//! The packet filter of a node with the built-in pod network. It needs nothing from the API.
+
+pub(super) mod iptables;
+mod nftables;
+mod rules;
+mod tunnel_filter;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use muster_types::Subnet;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use self::rules::{AcceptRule, accept_rules};
+use self::tunnel_filter::TunnelFilter;
+use crate::host::KubernetesHost;
+use crate::network::attachments::Attachment;
+use crate::network::links::Link;
+use crate::network::local::{LocalNetwork, TUNNEL_NAME};
+use crate::network::nft;
+
+pub(crate) const fn filter_of(pods: Subnet) -> &'static str {
+    if pods.is_ipv6() { "ip6tables" } else { "iptables" }
+}
+
+/// Keeps the rules, and remembers what it need not read again.
+#[derive(Debug, Default)]
+pub struct Firewall {
+    tunnel_filter: TunnelFilter,
+    /// The generation of nftables and the inputs of the last pass in which nftables was found right.
+    checked: Option<(u32, LocalNetwork, BTreeSet<IpAddr>)>,
+    has_run: bool,
+    owes_host_ports: bool,
+    has_warned: bool,
+}
+
+/// The result of one pass.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FirewallState {
+    /// The reason why the tunnel is not limited to members.
+    pub tunnel_problem: Option<String>,
+    /// The reason why rules of iptables are missing.
+    pub problem: Option<String>,
+    /// Something has removed the rules for NAT since the last pass.
+    pub was_flushed: bool,
+}
+
+impl Firewall {
+    /// Adds the rules that are missing. `members`: the addresses of all members.
+    pub async fn apply(
+        &mut self,
+        host: &KubernetesHost,
+        local: &LocalNetwork,
+        members: &BTreeSet<IpAddr>,
+    ) -> FirewallState {
+        let mut state = FirewallState::default();
+        // A tunnel stays until the next boot: nodes that a rollout has not reached still send through it.
+        let has_tunnel = local.wants_tunnel() || !matches!(Link::find(TUNNEL_NAME), Ok(None));
+        let inputs = nft::generation().map(|number| (number, local.clone(), members.clone()));
+        let is_checked = inputs.is_some() && inputs == self.checked;
+        if has_tunnel && !is_checked {
+            let applied = self.tunnel_filter.apply(host, local.address, members).await;
+            state.tunnel_problem = applied.err().map(|error| error.to_string());
+        }
+        let rules = accept_rules(local, has_tunnel && state.tunnel_problem.is_none());
+        for pods in local.cluster.pod_subnets().collect::<Vec<_>>() {
+            let program = host.program(filter_of(pods));
+            let own = rules.iter().filter(|rule| rule.is_ipv6 == pods.is_ipv6());
+            let dns = local.dns().filter(|dns| dns.is_ipv6() == pods.is_ipv6());
+            let masqueraded = iptables::masquerade(&program, pods).await;
+            self.owes_host_ports |= matches!(masqueraded, Ok(true));
+            state.was_flushed |= self.has_run && matches!(masqueraded, Ok(true));
+            let accepted = iptables::accept(&program, own, dns).await;
+            state.problem =
+                state.problem.or(masqueraded.and(accepted).err().map(|e| e.to_string()));
+        }
+        if !is_checked {
+            let is_open = self.open_nftables(host, &rules).await;
+            self.checked = inputs.filter(|_| is_open && state.tunnel_problem.is_none());
+        }
+        if self.owes_host_ports {
+            let restored = restore_host_ports(host).await;
+            self.owes_host_ports = restored.is_err();
+            state.problem = state.problem.or(restored.err().map(|error| error.to_string()));
+        }
+        self.has_run = true;
+        state
+    }
+
+    /// Returns false after a failure. That is only logged: the firewall's own rules may let pods pass.
+    async fn open_nftables(&mut self, host: &KubernetesHost, rules: &[AcceptRule]) -> bool {
+        let error = nftables::accept(host, rules).await.err();
+        let error = error.filter(|error| error.kind() != io::ErrorKind::NotFound);
+        if let Some(error) = error.as_ref().filter(|_| !self.has_warned) {
+            warn!(%error, "cannot open the host's firewall for pods");
+        }
+        self.has_warned = error.is_some();
+        error.is_none()
+    }
+}
+
+/// The rules for host ports are in the same table as that for masquerading, and nothing else adds them again.
+async fn restore_host_ports(host: &KubernetesHost) -> io::Result<()> {
+    let pods = spawn_blocking(|| Link::all().map(|links| Attachment::all(&links))).await??;
+    let mut outcome = Ok(());
+    for pod in pods {
+        outcome = outcome.and(pod.restore_host_ports(host).await);
+    }
+    outcome
+}

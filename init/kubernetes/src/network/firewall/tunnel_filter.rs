@@ -1,0 +1,73 @@
+//! The table that limits the tunnel to members. VXLAN itself accepts a packet from anyone.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use crate::host::KubernetesHost;
+use crate::network::local::{BRIDGE_NAME, TUNNEL_NAME, TUNNEL_PORT};
+use crate::network::nft;
+use crate::program;
+
+const TABLE: &str = "muster-tunnel";
+
+/// The table as it was last written.
+#[derive(Debug, Default)]
+pub(super) struct TunnelFilter {
+    script: String,
+    listed: String,
+}
+
+impl TunnelFilter {
+    /// Replaces the table, unless it is as this process has written it for these members.
+    pub(super) async fn apply(
+        &mut self,
+        host: &KubernetesHost,
+        own: IpAddr,
+        members: &BTreeSet<IpAddr>,
+    ) -> io::Result<()> {
+        let (script, nft) = (script(own, members), host.program("nft"));
+        let list = || program::run(&nft, &["list", "table", "inet", TABLE]);
+        if script == self.script && list().await.is_ok_and(|listed| listed == self.listed) {
+            return Ok(());
+        }
+        nft::run(host, &script).await?;
+        *self = Self { script, listed: list().await? };
+        Ok(())
+    }
+}
+
+/// Masquerading would give a pod's packet the address of a member, so none is forwarded to the tunnel's port. The outer
+/// packets are not tracked: each connection would take a second and a third entry.
+fn script(own: IpAddr, members: &BTreeSet<IpAddr>) -> String {
+    let (ip, kind) = if own.is_ipv6() { ("ip6", "ipv6_addr") } else { ("ip", "ipv4_addr") };
+    let members = members.iter().filter(|other| **other != own && other.is_ipv6() == own.is_ipv6());
+    let members: Vec<_> = members.chain([&own]).map(IpAddr::to_string).collect();
+    let (members, port) = (members.join(", "), format!("udp dport {TUNNEL_PORT}"));
+    let between_members = format!("{port} {ip} saddr @members {ip} daddr @members");
+    format!(
+        "add table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+  set members {{ type {kind}; elements = {{ {members} }}; }}
+  chain prerouting {{
+    type filter hook prerouting priority -300;
+    {between_members} notrack
+  }}
+  chain output {{
+    type filter hook output priority -300;
+    {between_members} notrack
+  }}
+  chain input {{
+    type filter hook input priority -10;
+    {between_members} iifname != {{ \"{BRIDGE_NAME}\", \"{TUNNEL_NAME}\" }} accept
+    {port} drop
+  }}
+  chain forward {{
+    type filter hook forward priority -10;
+    {port} {ip} daddr @members drop
+  }}
+}}
+"
+    )
+}

@@ -1,0 +1,152 @@
+//! Real packets along the paths of pods, Services and DNS, for `health`. They go from and to addresses of nodes, so no
+//! policy of a pod applies to them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::future::{join_all, select_ok};
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
+use muster_types::Subnet;
+use rand::seq::IteratorRandom as _;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::echo::ping;
+use super::local::{LocalNetwork, TUNNEL_PORT};
+
+/// Time limit for all probes. The node that asks waits for three seconds.
+const TIME_LIMIT: Duration = Duration::from_millis(1_800);
+
+/// Number of attempts to reach a Service or DNS, and the time between their starts.
+const ATTEMPTS: u32 = 4;
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(350);
+
+/// Most subnets of each family that one node probes. Each call chooses others.
+const MAX_PEERS: usize = 16;
+
+/// Largest probe on a direct route. A peer on the link may have no jumbo frames, and TCP then uses none.
+const ETHERNET_MTU: u32 = 1500;
+
+/// The way to the pods of another node, as it is configured.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PodPath {
+    pub(super) node: String,
+    pub(super) pods: Subnet,
+    pub(super) is_tunnelled: bool,
+}
+
+/// Everything that this node probes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkPaths {
+    pub(super) local: LocalNetwork,
+    pub(super) own: Vec<Subnet>,
+    pub(super) mtu: u32,
+    pub(super) peers: Vec<PodPath>,
+}
+
+/// The probes that have failed, each with the reason.
+#[derive(Debug, Default)]
+pub struct BrokenPaths {
+    /// By the name of the other node.
+    pub pods: BTreeMap<String, String>,
+    pub services: Option<String>,
+    pub dns: Option<String>,
+}
+
+impl NetworkPaths {
+    /// Probes all paths at once. Takes less than two seconds.
+    pub async fn probe(&self) -> BrokenPaths {
+        let end = Instant::now() + TIME_LIMIT;
+        let pods = join_all(self.own.iter().map(|own| self.probe_pods(*own, end)));
+        let (pods, services, dns) =
+            tokio::join!(pods, self.probe_services(end), self.probe_dns(end));
+        BrokenPaths { pods: pods.into_iter().rev().flatten().collect(), services, dns }
+    }
+
+    /// Sends a small and a large packet from this node's gateway address to that of other nodes. Between the nodes
+    /// they look like those of pods.
+    async fn probe_pods(&self, own: Subnet, end: Instant) -> Vec<(String, String)> {
+        let peers = self.peers.iter().filter(|peer| peer.pods.is_ipv6() == own.is_ipv6());
+        let peers = peers.sample(&mut rand::rng(), MAX_PEERS);
+        let largest = |peer: &PodPath| {
+            (if peer.is_tunnelled { self.mtu } else { self.mtu.min(ETHERNET_MTU) }) as usize
+        };
+        let targets: Vec<_> = (peers.iter())
+            .flat_map(|peer| [0, largest(peer)].map(|size| (peer.pods.host(1), size)))
+            .collect();
+        let answered = ping(own.host(1), &targets, end).await;
+        let problem = |(at, peer): (usize, &PodPath)| {
+            let to = peer.pods.host(1);
+            let why = match answered.as_ref().map(|all| (all[2 * at], all[2 * at + 1])) {
+                Ok((_, true)) => return None,
+                Ok((true, false)) => format!(
+                    "packets of {} bytes to {to} are lost, and small ones arrive; lower cluster.network.mtu",
+                    largest(peer)
+                ),
+                Ok((false, false)) if peer.is_tunnelled => format!(
+                    "no reply from {to} through VXLAN; a firewall may block UDP port {TUNNEL_PORT} between them"
+                ),
+                Ok((false, false)) => format!(
+                    "no reply from {to} by a direct route; check the firewalls, or set \
+                     cluster.network.routing to vxlan if the network drops addresses of pods"
+                ),
+                Err(error) => format!("cannot send from {}: {error}", own.host(1)),
+            };
+            Some((peer.node.clone(), why))
+        };
+        peers.into_iter().enumerate().filter_map(problem).collect()
+    }
+
+    /// Connects to the Service `kubernetes`, which every cluster has.
+    async fn probe_services(&self, end: Instant) -> Option<String> {
+        let cluster = &self.local.cluster;
+        let address = cluster.has_proxy.then(|| SocketAddr::new(cluster.services.host(1), 443))?;
+        let error = any_attempt(end, || async move { TcpStream::connect(address).await.map(drop) });
+        let error = error.await.err()?;
+        Some(format!(
+            "the Service kubernetes at {address}: {error}; check kube-proxy and the firewall"
+        ))
+    }
+
+    async fn probe_dns(&self, end: Instant) -> Option<String> {
+        let server = self.local.dns()?;
+        let name = format!("kubernetes.default.svc.{}.", self.local.cluster.dns_domain);
+        let error = any_attempt(end, || look_up(server, &name)).await.err()?;
+        Some(format!("{name} at {server} port 53: {error}; check the firewall"))
+    }
+}
+
+/// Starts attempts until one succeeds. Each may reach another endpoint.
+async fn any_attempt<F: Future<Output = io::Result<()>>>(
+    end: Instant,
+    attempt: impl Fn() -> F,
+) -> io::Result<()> {
+    let attempts = (0..ATTEMPTS).map(|number| {
+        let attempt = attempt();
+        Box::pin(async move {
+            sleep(ATTEMPT_INTERVAL * number).await;
+            attempt.await
+        })
+    });
+    let first = timeout_at(end, select_ok(attempts)).await;
+    first.map_err(|_| io::Error::other("no answer"))?.map(drop)
+}
+
+async fn look_up(server: IpAddr, name: &str) -> io::Result<()> {
+    let kind = if server.is_ipv6() { RecordType::AAAA } else { RecordType::A };
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii(name).map_err(io::Error::other)?, kind));
+    let socket = UdpSocket::bind((server, 0)).await?;
+    socket.connect((server, 53)).await?;
+    socket.send(&query.to_vec().map_err(io::Error::other)?).await?;
+    let mut buffer = vec![0; 512];
+    let length = socket.recv(&mut buffer).await?;
+    let reply = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
+    if reply.answers.is_empty() {
+        return Err(io::Error::other(format!("no address ({})", reply.metadata.response_code)));
+    }
+    Ok(())
+}
