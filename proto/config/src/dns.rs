@@ -179,6 +179,7 @@ mod tests {
     fn a_setting_without_an_effect_cannot_be_added() {
         let check = |domain: &str, has_dns| {
             let network = ClusterNetwork {
+                routing: muster_types::pod_network::PodRouting::Auto,
                 pods: "10.244.0.0/16".parse().unwrap(),
                 services: "10.96.0.0/12".parse().unwrap(),
                 secondary: None,

@@ -22,6 +22,7 @@ const LINEAR: f64 = 13.0;
 
 pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let network = ClusterNetwork {
+        routing: muster_types::pod_network::PodRouting::Auto,
         pods: "10.128.0.0/9".parse().map_err(anyhow::Error::msg)?,
         services: "10.96.0.0/12".parse().map_err(anyhow::Error::msg)?,
         secondary: None,
