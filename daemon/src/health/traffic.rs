@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use muster_kubernetes::network::{BrokenPaths, NetworkPaths};
 use muster_messages::operator as wire;
-use muster_state::feature_level::POD_TUNNEL;
 use muster_types::kubernetes::ClusterNetwork;
 use muster_types::text::sanitize;
 
@@ -27,13 +26,9 @@ pub(super) async fn probe(paths: Option<Arc<NetworkPaths>>) -> Option<wire::Traf
 
 /// Another condition names a node that is not ready. An older one may lack the address that is probed.
 pub(super) fn pods(inputs: &HealthInputs) -> RuleOutcome {
-    let ready: BTreeSet<_> =
-        inputs.answering().filter(|node| node.ready).map(|node| node.name.as_str()).collect();
-    let targets: BTreeSet<_> = (inputs.state.members())
-        .filter(|member| member.feature_level >= Some(POD_TUNNEL))
-        .map(|member| member.name.as_str())
-        .filter(|name| ready.contains(name))
-        .collect();
+    // The same release has added `architecture`. The state has no version of workers.
+    let targets = inputs.answering().filter(|node| node.ready && !node.architecture.is_empty());
+    let targets: BTreeSet<_> = targets.map(|node| node.name.as_str()).collect();
     each_prober(
         inputs,
         |network| network.has_bridge,
