@@ -9,11 +9,13 @@
 
 pub(super) mod authorities;
 pub(super) mod cluster;
+pub(super) mod dns;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
 pub(super) mod machine;
 pub(super) mod os;
 pub(super) mod patches;
+pub(super) mod pod_network;
 pub(super) mod settings;
 pub(super) mod telemetry;
 
@@ -49,6 +51,8 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
     &[
         settings::ALL,
         kubernetes_settings::ALL,
+        dns::ALL,
+        pod_network::ALL,
         os::ALL,
         telemetry::ALL,
         patches::ALL,

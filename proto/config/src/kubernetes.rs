@@ -6,9 +6,12 @@ use std::path::PathBuf;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, CommandLineFlags, KUBELET, SecondarySubnets,
 };
+use muster_types::pod_network::PodNetworkSettings;
 
 use super::SecretText;
 use super::checked::CheckedDocument;
+use super::dns::PodDnsConfig;
+use super::fields::pod_network;
 use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
@@ -40,6 +43,7 @@ impl KubernetesConfig {
                 pods: *pods.first()?,
                 services: *services.first()?,
                 secondary: secondary.map(|(&pods, &services)| SecondarySubnets { pods, services }),
+                routing: document.get(&file::ROUTING),
                 dns_domain: document.get(&file::DNS_DOMAIN),
                 has_bridge: document.get(&file::CNI),
                 has_dns: !document.get(&file::DNS_DISABLED),
@@ -57,8 +61,10 @@ pub struct KubernetesSettings {
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     /// Additional DNS names and IP addresses of the API servers.
     pub cert_sans: Vec<String>,
+    pub dns: PodDnsConfig,
     pub taints_control_plane: bool,
     pub manifests: Vec<Manifest>,
+    pub pod_network: PodNetworkSettings,
     /// URLs of the mirrors of each registry. A registry is a plain file name, and a URL needs no escape in quotes.
     pub mirrors: BTreeMap<String, Vec<String>>,
 }
@@ -219,6 +225,7 @@ impl KubernetesSettings {
     /// Returns true if the setting with this path is one of Kubernetes.
     pub fn has(path: &str) -> bool {
         Self::unit_of(path).is_some()
+            || PodDnsConfig::has(path)
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
                 .contains(&path)
             || [
@@ -233,10 +240,15 @@ impl KubernetesSettings {
     pub(super) fn read(tree: &YamlNode) -> Self {
         let flags =
             settings::flag_fields().map(|(unit, field)| (unit, field.find_table::<String>(tree)));
+        let mut flags = flags.filter(|(_, flags)| !flags.is_empty()).collect();
+        let dns = PodDnsConfig::read(tree);
+        dns.add_flag(&mut flags);
         Self {
-            flags: flags.filter(|(_, flags)| !flags.is_empty()).collect(),
+            flags,
+            dns,
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
+            pod_network: pod_network::read(tree),
             manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
             mirrors: settings::MIRRORS.find(tree).unwrap_or_default(),
         }
@@ -247,16 +259,19 @@ impl KubernetesSettings {
         settings::flag_fields()
             .find(|(_, field)| path.starts_with(field.path()))
             .map(|(unit, _)| unit)
+            .or_else(|| PodDnsConfig::unit_of(path))
+            .or_else(|| pod_network::has(path).then_some(KUBELET))
     }
 
     /// Every setting that differs from its default, as text, by its path in the document.
     pub fn values(&self) -> BTreeMap<String, String> {
-        let mut values = BTreeMap::new();
+        let mut values = pod_network::values(self.pod_network);
         for (unit, field) in settings::flag_fields() {
             let flags = self.flags.get(unit).into_iter().flatten();
             values
                 .extend(flags.map(|(flag, value)| (child_path(field.path(), flag), value.clone())));
         }
+        self.dns.add_values(&mut values);
         if !self.cert_sans.is_empty() {
             values.insert(settings::CERT_SANS.path().to_owned(), self.cert_sans.join(", "));
         }
@@ -309,6 +324,7 @@ mod tests {
             ("network: {serviceSubnet: 239.1.0.0/16}", "has multicast addresses"),
             ("network: {serviceSubnet: 'ff05::/112'}", "has multicast addresses"),
             ("network: {serviceSubnet: 127.1.0.0/16}", "has loopback addresses"),
+            ("network: {routing: bgp}", "not one of auto, direct, vxlan"),
             ("network: {cni: {name: flannel}}", "not one of bridge, none"),
             ("secretboxEncryptionSecret: hunter2", "not 32 bytes in base64"),
         ] {
@@ -387,6 +403,7 @@ mod tests {
                 pods: subnet("fd00::/56"),
                 services: subnet("fd01::/112"),
             }),
+            routing: muster_types::pod_network::PodRouting::Auto,
             dns_domain: "cluster.local".to_owned(),
             has_bridge: true,
             has_dns: true,

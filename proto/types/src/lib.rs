@@ -4,6 +4,7 @@
 pub mod address;
 pub mod backoff;
 pub mod concurrency;
+pub mod dns;
 pub mod error;
 pub mod etcd;
 pub mod format;
@@ -15,6 +16,7 @@ mod node_map;
 mod node_selector;
 pub mod number;
 mod operator_key;
+pub mod pod_network;
 pub mod rate;
 pub mod role;
 mod subnet;

@@ -15,6 +15,7 @@ pub mod usage;
 mod births;
 mod dashboard;
 mod directory;
+mod dns_zone;
 mod failover;
 mod growth;
 mod idle;
@@ -23,6 +24,7 @@ mod kubernetes;
 mod members;
 mod metrics;
 mod operators;
+mod pod_network;
 mod rollouts;
 mod scale;
 mod spreading;
@@ -77,6 +79,16 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "kubernetes",
         about: "power-on to ready nodes next to kubeadm; API endpoint, DNS, memory",
         run: kubernetes::run,
+    },
+    BenchSection {
+        name: "dns-zone",
+        about: "time and memory of the zone of 1,000 and 10,000 services",
+        run: dns_zone::run,
+    },
+    BenchSection {
+        name: "routes",
+        about: "pod-to-pod throughput next to a hand-made VXLAN link; routes to 100 and 1,000 Nodes",
+        run: pod_network::run,
     },
     BenchSection {
         name: "operators",
