@@ -7,6 +7,7 @@ mod etcd;
 mod finding;
 pub(crate) mod inputs;
 pub(crate) mod local_inputs;
+mod network_policies;
 pub mod node_status;
 pub(crate) mod port_probes;
 mod rollouts;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_init::units::{UnitName, UnitPhase, UnitStatus};
+use muster_kubernetes::policy::PolicyStatus;
 use muster_messages::operator as wire;
 use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
@@ -167,6 +168,7 @@ impl NodeStatusProvider {
             releases: releases.into_iter().map(release_message).collect(),
             snapshots: snapshots.map(snapshots_message),
             etcd_rejection: etcd_rejection.unwrap_or_default(),
+            network_policy: kubernetes.network_policy.map(policy_message),
             log_destinations: telemetry.log_destination_messages(),
             metrics_listener: telemetry.metrics_listener,
         }
@@ -194,6 +196,11 @@ impl NodeStatusProvider {
 fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedIdentity {
     let addresses = machines.iter().map(ToString::to_string).collect();
     wire::CopiedIdentity { node: node.to_vec(), addresses }
+}
+
+fn policy_message(status: PolicyStatus) -> wire::NetworkPolicyStatus {
+    let PolicyStatus { policies, is_enabled, problems, .. } = status;
+    wire::NetworkPolicyStatus { policies: policies as u64, enabled: is_enabled, problems }
 }
 
 fn release_message((release, status): (Digest, ReleaseStatus)) -> wire::NodeRelease {

@@ -9,6 +9,7 @@ mod kubelet_restart;
 pub mod manifest_files;
 mod manifests;
 mod network;
+mod network_policy;
 mod nodes;
 mod pod_network;
 mod saved_spec;
@@ -129,6 +130,8 @@ impl KubernetesController {
             follow_spec(source, sender, self.status.clone(), self.node_calls.orders.clone());
         controllers.spawn("kubernetes-spec", follow);
         self.start_controllers(&shared, &mut controllers);
+        let (Shared { host, specs, nodes, .. }, status) = (&shared, self.status.clone());
+        network_policy::start(host, specs, nodes, status, &mut controllers).await;
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
         let runtime = shared
             .host
@@ -389,6 +392,7 @@ fn spec_without_keys(
         network,
         dns: None,
         is_tainted: false,
+        enforces_policies: false,
         flags: BTreeMap::new(),
         pod_network: PodNetworkSettings::default(),
         keys: KubernetesKeyFiles::default(),

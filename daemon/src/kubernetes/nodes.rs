@@ -110,6 +110,12 @@ fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> Desire
     }
 }
 
+fn enforces_policies(state: &ClusterState, config: &ClusterConfig) -> bool {
+    state
+        .kubernetes()
+        .is_some_and(|agreed| agreed.network.enforces_policies(config.network_policy()))
+}
+
 /// Makes one pass. Returns false if the conditions of a Node may need another one.
 async fn reconcile(
     group: &RaftGroup,
@@ -137,6 +143,7 @@ async fn reconcile(
             .any(|revision| revision.files.values().any(|text| text.contains(label)))
     };
     let mut result = rbac::apply(client).await.and(withdraw_authorities(&state, client).await);
+    result = result.and(rbac::grant_policy_reads(client, enforces_policies(&state, &config)).await);
     let (holders, drains) =
         (draining(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
     let mut is_final = holders.values().all(|holder| drains.get(holder) == Some(&None));

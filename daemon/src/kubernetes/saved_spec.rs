@@ -35,6 +35,8 @@ struct Record {
     keys: BTreeMap<String, String>,
     #[serde(default)]
     pod_network: PodNetworkSettings,
+    #[serde(default)]
+    enforces_policies: bool,
 }
 
 impl SavedSpec {
@@ -48,7 +50,17 @@ impl SavedSpec {
         } = spec;
         let flags = flags.into_iter().map(|(unit, flags)| (unit.to_owned(), flags)).collect();
         let keys = KEYS.map(|file| (file.as_str().to_owned(), keys.get(file).to_owned())).into();
-        let record = Record { name, address, secondary_address, network, flags, keys, pod_network };
+        let enforces_policies = spec.enforces_policies;
+        let record = Record {
+            name,
+            address,
+            secondary_address,
+            network,
+            flags,
+            keys,
+            pod_network,
+            enforces_policies,
+        };
         Ok(replace_if_changed(
             &self.0,
             &Zeroizing::new(serde_json::to_vec(&record)?),
@@ -66,6 +78,7 @@ impl SavedSpec {
             mut flags,
             keys: mut texts,
             pod_network,
+            enforces_policies,
         } = serde_json::from_slice(&Zeroizing::new(fs::read(&self.0).ok()?)).ok()?;
         let mut keys = KubernetesKeyFiles::default();
         for file in KEYS {
@@ -84,6 +97,7 @@ impl SavedSpec {
             network,
             dns: None,
             is_tainted: false,
+            enforces_policies,
             flags,
             pod_network,
             keys,
@@ -125,8 +139,13 @@ mod tests {
         let issuer = KubernetesCertificateIssuer::new(&replica.state, &id(1), &[], now).unwrap();
         let keys = NodeKeys::from_reply(issuer.join(&key.public()).unwrap(), &key).unwrap().keys;
         let flags = [(KUBELET, [("max-pods".to_owned(), "7".to_owned())].into())].into();
-        let spec =
-            NodeSpec { role: Role::Worker, is_tainted: false, keys, flags, ..NodeSpec::example() };
+        let spec = NodeSpec {
+            role: Role::Worker,
+            enforces_policies: true,
+            keys,
+            flags,
+            ..NodeSpec::example()
+        };
         let (dir, address) = (tempfile::tempdir().unwrap(), spec.address);
         let saved = SavedSpec::in_directory(dir.path());
         saved.write(spec.clone()).unwrap();

@@ -15,7 +15,7 @@ use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernete
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
-use muster_state::feature_level::POD_TUNNEL;
+use muster_state::feature_level::{NETWORK_POLICIES, POD_TUNNEL};
 use muster_state::{ClusterState, Command};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
@@ -129,6 +129,7 @@ impl SpecSource {
             let Ok(before) = agreed::of_files(&fallback.files) else { return };
             let before = before.settings(&self.node.name, self.node.role).kubernetes;
             (spec.flags, spec.pod_network) = (before.flags, before.pod_network);
+            spec.enforces_policies = spec.network.enforces_policies(before.network_policy);
         }
         if self.last_saved.as_ref() == Some(&spec) {
             return;
@@ -145,8 +146,14 @@ impl SpecSource {
 
     /// Returns the current spec. Renews the certificates if they are due.
     pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
-        let KubernetesSettings { flags, cert_sans, taints_control_plane, pod_network, .. } =
-            self.settings()?;
+        let KubernetesSettings {
+            flags,
+            cert_sans,
+            taints_control_plane,
+            pod_network,
+            network_policy,
+            ..
+        } = self.settings()?;
         let address =
             self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
         let registered =
@@ -199,6 +206,7 @@ impl SpecSource {
             role: self.node.role,
             address,
             secondary_address: self.secondary_address,
+            enforces_policies: network.enforces_policies(network_policy),
             network,
             dns: self.settings.as_ref().map(|settings| settings.dns.server.clone()),
             is_tainted: taints_control_plane && self.node.role == Role::ControlPlane,
@@ -312,6 +320,7 @@ impl SpecSource {
         if parameters.network.routing == PodRouting::Auto && state.feature_level() < POD_TUNNEL {
             parameters.network.routing = PodRouting::Direct;
         }
+        parameters.network.has_policies_by_default = state.feature_level() >= NETWORK_POLICIES;
         let command =
             Command::EnableKubernetes(Box::new(EnableKubernetes { parameters, by: self.me }));
         let outcome = group.propose(command).await.map_err(|error| chain(&error))?;
@@ -320,8 +329,9 @@ impl SpecSource {
 
     /// Logs the values in this node's file that have no effect.
     fn compare(&self, agreed: &KubernetesParameters) {
-        let routing = agreed.network.routing;
-        if (ClusterNetwork { routing, ..self.file.network.clone() }) != agreed.network {
+        let ClusterNetwork { routing, has_policies_by_default, .. } = agreed.network;
+        let own = ClusterNetwork { routing, has_policies_by_default, ..self.file.network.clone() };
+        if own != agreed.network {
             warn!(agreed = ?agreed.network, "cluster.network of node.yaml is ignored: it cannot be changed");
         }
         if self

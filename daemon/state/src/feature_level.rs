@@ -44,6 +44,9 @@ pub const RECOVERY: FeatureLevel = FeatureLevel(3);
 /// The level of [`Command::RestoreEtcd`].
 pub const ETCD_RESTORE: FeatureLevel = FeatureLevel(5);
 
+/// The level from which a new cluster enforces network policies.
+pub const NETWORK_POLICIES: FeatureLevel = FeatureLevel(5);
+
 /// The level of archives of images that every node keeps.
 const IMAGE_ARCHIVES: FeatureLevel = FeatureLevel(3);
 
@@ -73,6 +76,7 @@ impl Command {
             Self::Report(MemberReport { releases, .. }) if !releases.is_empty() => FeatureLevel(2),
             Self::EnableKubernetes(enable) if !enable.parameters.network.routing.is_direct() => POD_TUNNEL,
             Self::AddRelease(add) if add.release.kubernetes.is_some() => FeatureLevel(3),
+            Self::EnableKubernetes(enable) if enable.parameters.network.has_policies_by_default => NETWORK_POLICIES,
             Self::EnableKubernetes(enable) if enable.parameters.network.has_ipv6() => FeatureLevel(3),
             Self::StartRollout(start) if start.options.reboots => IMAGE_UPGRADES,
             Self::StartRollout(start) if !start.drains.is_empty() => UPGRADE_DRAINS,

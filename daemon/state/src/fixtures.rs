@@ -269,6 +269,7 @@ pub fn enable_kubernetes(pods: &str, node: u8) -> Command {
         has_bridge: true,
         has_dns: true,
         has_proxy: true,
+        has_policies_by_default: false,
         secondary: None,
     };
     let encryption_key = format!("{}=", "E".repeat(43)).parse().expect("a key");

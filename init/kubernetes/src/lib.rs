@@ -13,6 +13,7 @@ pub mod last_network;
 pub mod manifests;
 mod minors;
 pub mod network;
+pub mod policy;
 pub mod preflight;
 mod program;
 pub mod release;

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use crate::host::{CNI_CONFIG, DNS_ZONE_FILE, KubernetesHost, RUN_DIR, failed};
+use crate::policy::PolicyTable;
 use crate::program;
 use crate::spec::NodeSpec;
 use crate::units;
@@ -22,6 +23,10 @@ pub async fn clean_up(host: &KubernetesHost, spec: &NodeSpec) -> Vec<io::Error> 
     errors.extend(host.cri_socket.as_ref().map(|socket| {
         io::Error::other(format!("the runtime at {} still runs its containers", socket.display()))
     }));
+    // The containers of another runtime still need their policies.
+    if host.cri_socket.is_none() {
+        errors.extend(PolicyTable::new(host).remove().await.err());
+    }
     // Another node will get its subnet.
     tokio::fs::remove_file(host.cni_config_dir().join(CNI_CONFIG)).await.ok();
     // Its filter no longer follows the members.

@@ -39,6 +39,8 @@ pub struct NodeSpec {
     pub dns: Option<DnsSettings>,
     /// Its Node is to have the taint of the control plane.
     pub is_tainted: bool,
+    /// It filters the packets of its pods as the network policies say.
+    pub enforces_policies: bool,
     /// The operator's flags, by the name of their unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     pub pod_network: PodNetworkSettings,
@@ -158,6 +160,7 @@ impl NodeSpec {
             has_bridge: true,
             has_dns: true,
             has_proxy: true,
+            has_policies_by_default: false,
             secondary: None,
         };
         let (name, address) = ("cp-1".parse().expect("a name"), [10, 0, 0, 1].into());
@@ -169,6 +172,7 @@ impl NodeSpec {
             network,
             dns: None,
             is_tainted: false,
+            enforces_policies: false,
             flags: BTreeMap::new(),
             pod_network: PodNetworkSettings::default(),
             keys: KubernetesKeyFiles::default(),

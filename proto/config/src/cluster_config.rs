@@ -216,6 +216,11 @@ impl ClusterConfig {
         KubernetesSettings::read(&self.base).manifests
     }
 
+    /// Returns the value of `cluster.networkPolicy.enabled`. No patch changes it.
+    pub fn network_policy(&self) -> Option<bool> {
+        KubernetesSettings::read(&self.base).network_policy
+    }
+
     /// Returns the additional names of the API servers. No patch changes them.
     pub fn cert_sans(&self) -> Vec<String> {
         KubernetesSettings::read(&self.base).cert_sans

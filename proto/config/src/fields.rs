@@ -13,6 +13,7 @@ pub(super) mod dns;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
 pub(super) mod machine;
+pub(super) mod network_policy;
 pub(super) mod os;
 pub(super) mod patches;
 pub(super) mod pod_network;
@@ -53,6 +54,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
         kubernetes_settings::ALL,
         dns::ALL,
         pod_network::ALL,
+        network_policy::ALL,
         os::ALL,
         telemetry::ALL,
         patches::ALL,

@@ -11,6 +11,7 @@ use muster_types::pod_network::PodNetworkSettings;
 use super::SecretText;
 use super::checked::CheckedDocument;
 use super::dns::PodDnsConfig;
+use super::fields::network_policy::ENABLED as NETWORK_POLICY;
 use super::fields::pod_network;
 use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
@@ -48,6 +49,7 @@ impl KubernetesConfig {
                 has_bridge: document.get(&file::CNI),
                 has_dns: !document.get(&file::DNS_DISABLED),
                 has_proxy: !document.get(&file::PROXY_DISABLED),
+                has_policies_by_default: false,
             },
             encryption_key: document.get(&file::ENCRYPTION_KEY),
         })
@@ -63,6 +65,8 @@ pub struct KubernetesSettings {
     pub cert_sans: Vec<String>,
     pub dns: PodDnsConfig,
     pub taints_control_plane: bool,
+    /// `None` leaves it to [`ClusterNetwork::enforces_policies`].
+    pub network_policy: Option<bool>,
     pub manifests: Vec<Manifest>,
     pub pod_network: PodNetworkSettings,
     /// URLs of the mirrors of each registry. A registry is a plain file name, and a URL needs no escape in quotes.
@@ -226,6 +230,7 @@ impl KubernetesSettings {
     pub fn has(path: &str) -> bool {
         Self::unit_of(path).is_some()
             || PodDnsConfig::has(path)
+            || path == NETWORK_POLICY.path()
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
                 .contains(&path)
             || [
@@ -249,6 +254,7 @@ impl KubernetesSettings {
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
             pod_network: pod_network::read(tree),
+            network_policy: NETWORK_POLICY.find(tree).flatten(),
             manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
             mirrors: settings::MIRRORS.find(tree).unwrap_or_default(),
         }
@@ -281,6 +287,9 @@ impl KubernetesSettings {
                 "false".to_owned(),
             );
         }
+        values.extend(
+            self.network_policy.map(|on| (NETWORK_POLICY.path().to_owned(), on.to_string())),
+        );
         for (registry, urls) in &self.mirrors {
             values.insert(child_path(settings::MIRRORS.path(), registry), urls.join(", "));
         }
@@ -408,6 +417,7 @@ mod tests {
             has_bridge: true,
             has_dns: true,
             has_proxy: true,
+            has_policies_by_default: false,
         };
         let check = |unit: &str, flags: &str, network: &ClusterNetwork| {
             let section = if unit == "kubelet" { "machine" } else { "cluster" };

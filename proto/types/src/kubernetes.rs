@@ -210,6 +210,7 @@ pub type CommandLineFlags = BTreeMap<String, String>;
 
 /// Networks of a cluster, and the parts of them that Muster runs. Fixed when Kubernetes is enabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings, in a stored format")]
 pub struct ClusterNetwork {
     /// It is of the family of the nodes' addresses, and so is `services`.
     pub pods: Subnet,
@@ -222,6 +223,9 @@ pub struct ClusterNetwork {
     pub has_dns: bool,
     /// Muster runs kube-proxy.
     pub has_proxy: bool,
+    /// Network policies are enforced unless the configuration says otherwise. Only a new cluster has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_policies_by_default: bool,
     /// The subnets of the other address family, with dual stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secondary: Option<SecondarySubnets>,
@@ -246,6 +250,11 @@ impl ClusterNetwork {
     /// One subnet for each address family, the primary one first.
     pub fn service_subnets(&self) -> impl Iterator<Item = Subnet> + use<> {
         [self.services].into_iter().chain(self.secondary.map(|other| other.services))
+    }
+
+    /// Returns true if Muster enforces network policies with this value of `cluster.networkPolicy.enabled`.
+    pub fn enforces_policies(&self, setting: Option<bool>) -> bool {
+        self.has_bridge && setting.unwrap_or(self.has_policies_by_default)
     }
 
     /// Returns true if it has IPv6, alone or next to IPv4.

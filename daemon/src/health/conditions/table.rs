@@ -353,6 +353,14 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: |of| of.with_kubernetes(warnings::unsuitable_machines(of)),
     },
     Condition {
+        id: "network-policies",
+        name: "network policies are enforced",
+        severity: Warning,
+        cost: Status,
+        next: "logs musterd -n NODE",
+        rule: crate::health::network_policies::unenforced,
+    },
+    Condition {
         id: "nodes-schedulable",
         name: "every node takes pods",
         severity: Warning,

@@ -278,6 +278,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         log_destinations: vec![refused],
         disk_commit_us: Some(100_000),
         etcd_rejection: "MemberAdd: permission denied".to_owned(),
+        network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         machine_warnings: vec!["swap is on".to_owned()],
         config: Some(wire::NodeConfigStatus::default()),
         snapshots: Some(wire::SavedSnapshots { problem: "full".to_owned(), ..Default::default() }),

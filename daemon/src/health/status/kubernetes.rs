@@ -8,6 +8,7 @@ use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsCounters;
 use muster_kubernetes::network::NetworkPaths;
+use muster_kubernetes::policy::PolicyStatus;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_types::kubernetes::CommandLineFlags;
@@ -24,8 +25,10 @@ pub enum BuiltinKubernetesService {
     Certificates,
     PodNetwork,
     Dns,
-    /// The first list of services. Unlike the other parts, it depends on the units.
+    /// The first list of services. Unlike the parts before, it depends on the units.
     DnsZone,
+    /// The first list of policies. It depends on the units too.
+    NetworkPolicies,
 }
 
 /// The reason why a node is not drained, by the node and the time at which it got the slot. `None` once it is.
@@ -42,6 +45,8 @@ pub struct KubernetesStatus {
     pub balancer: Option<ApiServerBalancer>,
     /// `None` until DNS for pods serves.
     pub dns: Option<Arc<DnsCounters>>,
+    /// `None` without the built-in pod network.
+    pub network_policy: Option<PolicyStatus>,
     /// The condition that each part waits for. Reads well after "waits for …".
     pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
@@ -105,6 +110,10 @@ impl StatusWriter {
 
     pub fn set_started_version(&self, unit: UnitName, version: Option<ProgramVersion>) {
         self.set(|node| node.kubernetes.versions.entry(unit).or_default(), version);
+    }
+
+    pub fn set_network_policy(&self, status: PolicyStatus) {
+        self.set(|node| &mut node.kubernetes.network_policy, Some(status));
     }
 
     pub fn set_drains(&self, drains: DrainBlockers) {

@@ -97,7 +97,7 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
     let of_unit = node.units.iter().find_map(|(name, unit)| unit_reason(*name, unit));
     let first = node.kubernetes.waiting_for.first_key_value();
     let of_kubernetes = || first.map(|(_, condition)| condition.clone());
-    let needs_units = first.is_some_and(|(part, _)| *part == BuiltinKubernetesService::DnsZone);
+    let needs_units = first.is_some_and(|(part, _)| *part >= BuiltinKubernetesService::DnsZone);
     // Kubernetes starts after etcd. Once it runs, its units depend on its other parts.
     of_kubernetes()
         .filter(|_| node.kubernetes.specs.is_some() && !needs_units)

@@ -1,8 +1,11 @@
 //! The role bindings that Muster adds to those of Kubernetes.
 
+use muster_types::kubernetes::PROXY;
 use serde_json::json;
 
 use super::client::{ApiError, KubernetesApiClient, WriteVerb};
+
+const API: &str = "rbac.authorization.k8s.io";
 
 /// Groups in the certificates of `musterctl kubeconfig`.
 pub const ADMINS: &str = "muster:admins";
@@ -17,7 +20,6 @@ const BINDINGS: [(&str, &str); 3] =
 
 /// Creates the bindings, or restores them.
 pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
-    const API: &str = "rbac.authorization.k8s.io";
     for (group, role) in BINDINGS {
         let binding = json!({
             "apiVersion": format!("{API}/v1"),
@@ -30,6 +32,43 @@ pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
         // A webhook that is down refuses even a change without effect.
         if !client.get(&path).await.is_ok_and(|found| found["subjects"] == binding["subjects"]) {
             client.change(WriteVerb::Apply, &path, &binding).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Lets workers read what network policies need, or takes that back. It goes to the identity of kube-proxy: a right of
+/// the kubelets would undo the limits of the Node authorizer for whoever has a kubelet's key.
+pub async fn grant_policy_reads(
+    client: &mut KubernetesApiClient,
+    is_granted: bool,
+) -> Result<(), ApiError> {
+    const NAME: &str = "muster:network-policy";
+    let verbs = ["list", "watch"];
+    let rules = json!([
+        {"apiGroups": [""], "resources": ["namespaces", "pods"], "verbs": verbs},
+        {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": verbs},
+    ]);
+    let binding = json!({
+        "kind": "ClusterRoleBinding",
+        "roleRef": {"apiGroup": API, "kind": "ClusterRole", "name": NAME},
+        "subjects": [{"apiGroup": API, "kind": "User", "name": format!("system:{PROXY}")}],
+    });
+    let role = json!({"kind": "ClusterRole", "rules": rules});
+    for (collection, part, mut object) in
+        [("clusterroles", "rules", role), ("clusterrolebindings", "subjects", binding)]
+    {
+        object["apiVersion"] = format!("{API}/v1").into();
+        object["metadata"] = json!({"name": NAME});
+        let path = format!("/apis/{API}/v1/{collection}/{NAME}");
+        let found = match client.get(&path).await {
+            Err(error) if error.is_not_found() => None,
+            found => Some(found?),
+        };
+        if !is_granted && found.is_some() {
+            client.change(WriteVerb::Delete, &path, &json!({})).await?;
+        } else if is_granted && found.is_none_or(|found| found[part] != object[part]) {
+            client.change(WriteVerb::Apply, &path, &object).await?;
         }
     }
     Ok(())

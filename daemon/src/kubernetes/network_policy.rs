@@ -1,0 +1,30 @@
+//! Runs the enforcement of network policies, and publishes its status.
+
+use muster_kubernetes::api::nodes::KubernetesNode;
+use muster_kubernetes::api::watch::WatchCache;
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::policy::{PolicyEnforcer, PolicyStatus};
+use muster_kubernetes::spec::SpecReceiver;
+
+use crate::health::status::{BuiltinKubernetesService, StatusWriter};
+use crate::process::tasks::CriticalTasks;
+
+/// Returns once kubelet may start: no pod is open then before its policies are known.
+pub(super) async fn start(
+    host: &KubernetesHost,
+    specs: &SpecReceiver,
+    nodes: &WatchCache<KubernetesNode>,
+    status: StatusWriter,
+    tasks: &mut CriticalTasks,
+) {
+    if !specs.borrow().network.has_bridge {
+        return;
+    }
+    let report = move |current: PolicyStatus| {
+        let condition = current.is_waiting.then_some("the network policies from the API");
+        status.set_kubernetes_waiting(BuiltinKubernetesService::NetworkPolicies, condition);
+        status.set_network_policy(current);
+    };
+    let enforcer = PolicyEnforcer::start(host, specs).await;
+    tasks.spawn("network-policy", enforcer.run(nodes.clone(), report));
+}

@@ -1,0 +1,138 @@
+//! The table in the kernel: loading it, and noticing that another program has changed it.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
+};
+use tokio::fs;
+use tokio::time::{Instant, sleep};
+
+use super::script::{TABLE, removal};
+use crate::host::{KubernetesHost, RUN_DIR, failed};
+use crate::network::BRIDGE;
+use crate::program;
+
+/// Has the script that was loaded last, for the next process. Like the table, it ends with a boot.
+const SCRIPT_FILE: &str = "/run/muster/network-policy.nft";
+
+/// Interval at which the kernel is asked whether any table has changed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longest pause between two comparisons of the table.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(crate) struct PolicyTable {
+    nft: PathBuf,
+    /// The script that the kernel has; `None` if that is in doubt.
+    loaded: Option<String>,
+    /// The table as `nft` has listed it afterwards; `None` if there is none.
+    listing: Option<String>,
+    /// The [`generation`] at which the table was last compared with that.
+    compared: Option<u32>,
+    /// Another transaction came between the load and the listing, which may therefore show damage.
+    is_listing_in_doubt: bool,
+}
+
+impl PolicyTable {
+    pub(crate) fn new(host: &KubernetesHost) -> Self {
+        Self {
+            nft: host.program("nft"),
+            loaded: None,
+            listing: None,
+            compared: None,
+            is_listing_in_doubt: false,
+        }
+    }
+
+    /// Returns the script that was loaded last in this boot.
+    pub(super) async fn last_script() -> Option<String> {
+        fs::read_to_string(SCRIPT_FILE).await.ok()
+    }
+
+    /// Loads a script, unless the kernel has it. After a rejection the kernel has the former table.
+    pub(super) async fn load(&mut self, script: &str) -> io::Result<()> {
+        if self.loaded.as_deref() == Some(script) {
+            return Ok(());
+        }
+        (self.loaded, self.listing) = (None, None);
+        let next = format!("{SCRIPT_FILE}.next");
+        fs::create_dir_all(RUN_DIR).await.map_err(failed(format!("create {RUN_DIR}")))?;
+        fs::write(&next, script).await.map_err(failed(format!("write {next}")))?;
+        let expected = generation().map(|before| before.wrapping_add(1));
+        program::run(&self.nft, &["-f", &next]).await?;
+        fs::rename(&next, SCRIPT_FILE).await.map_err(failed(format!("write {SCRIPT_FILE}")))?;
+        if script != removal() {
+            // Pods have link-local addresses also in a cluster without IPv6. The kernel may lack that family.
+            fs::write(format!("{BRIDGE}/bridge-nf-call-ip6tables"), "1").await.ok();
+            self.listing = Some(self.list().await.unwrap_or_default());
+            self.compared = generation();
+            self.is_listing_in_doubt = self.compared != expected;
+        }
+        self.loaded = Some(script.to_owned());
+        Ok(())
+    }
+
+    /// Deletes the table, if one was loaded in this boot.
+    pub(crate) async fn remove(&mut self) -> io::Result<()> {
+        if Self::last_script().await.is_some() {
+            self.load(&removal()).await?;
+            self.loaded = None;
+            fs::remove_file(SCRIPT_FILE).await.map_err(failed(format!("delete {SCRIPT_FILE}")))?;
+        }
+        Ok(())
+    }
+
+    /// Returns once the table may differ from the loaded one.
+    pub(super) async fn damaged(&mut self) {
+        if self.listing.is_none() {
+            return std::future::pending().await;
+        }
+        if self.is_listing_in_doubt {
+            sleep(MAX_PAUSE / 3).await;
+            self.loaded = None;
+            return;
+        }
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let (current, start) = (generation(), Instant::now());
+            if current.is_some() && current == self.compared {
+                continue;
+            }
+            if self.list().await.ok() != self.listing {
+                self.loaded = None;
+                return;
+            }
+            self.compared = current;
+            // kube-proxy may change its tables all the time.
+            sleep(current.map_or(MAX_PAUSE, |_| MAX_PAUSE.min(4 * start.elapsed()))).await;
+        }
+    }
+
+    async fn list(&self) -> io::Result<String> {
+        program::run(&self.nft, &["list", "table", TABLE[0], TABLE[1]]).await
+    }
+}
+
+/// Returns a number that changes with each transaction of nftables (`NFT_MSG_GETGEN` in Linux).
+fn generation() -> Option<u32> {
+    const GET_GENERATION: u16 = (10 << 8) | 16;
+    const NEW_GENERATION: u16 = GET_GENERATION - 1;
+    let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::NETFILTER));
+    let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol).ok()?;
+    // The header of netlink with length, type and `NLM_F_REQUEST`, and an empty one of netfilter.
+    let request =
+        [&20_u32.to_ne_bytes()[..], &GET_GENERATION.to_ne_bytes(), &1_u16.to_ne_bytes(), &[0; 12]];
+    send(&socket, &request.concat(), SendFlags::empty()).ok()?;
+    let mut reply = [0; 28];
+    recv(&socket, &mut reply[..], RecvFlags::DONTWAIT).ok()?;
+    // The first attribute has the number.
+    reply[24..]
+        .try_into()
+        .ok()
+        .map(u32::from_be_bytes)
+        .filter(|_| reply[4..6] == NEW_GENERATION.to_ne_bytes())
+}
