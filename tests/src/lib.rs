@@ -23,6 +23,7 @@ pub mod operator;
 pub mod outages;
 pub mod paused_etcd;
 pub mod pod_network;
+pub mod pods;
 pub mod power_cut;
 pub mod recovery;
 pub mod releases;

@@ -91,6 +91,11 @@ pub const SECTIONS: &[BenchSection] = &[
         run: pod_network::run,
     },
     BenchSection {
+        name: "policies",
+        about: "throughput of pods with 1,000 network policies; time until one is in force",
+        run: kubernetes::policies::run,
+    },
+    BenchSection {
         name: "operators",
         about: "configuration, calls, logs and events",
         run: operators::run,

@@ -15,6 +15,7 @@ mod lifecycle;
 mod machine;
 mod manifests;
 mod metrics;
+mod network_policy;
 mod one_node;
 mod other_network;
 mod proxy;

@@ -4,6 +4,7 @@ mod client;
 mod dns;
 mod endpoint;
 mod gaps;
+pub(crate) mod policies;
 mod power_on;
 
 use std::time::Duration;
