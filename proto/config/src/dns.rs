@@ -187,6 +187,7 @@ mod tests {
                 has_bridge: true,
                 has_dns,
                 has_proxy: true,
+                has_policies_by_default: false,
             };
             let config = with(&format!("stubDomains: {{{domain}: {{servers: [192.0.2.1]}}}}"));
             config.unwrap().check_additions(&ClusterConfig::default(), Some(&network))
