@@ -31,6 +31,7 @@ pub use self::firewall::{Firewall, FirewallState};
 use self::links::Link;
 pub(crate) use self::local::BRIDGE_NAME;
 pub use self::local::{LocalNetwork, TUNNEL_PORT};
+pub(crate) use self::nft::generation;
 use self::probes::PodPath;
 pub use self::probes::{BrokenPaths, NetworkPaths};
 pub use self::proxy_rules::{ProxyRules, ProxyWatchdog};

@@ -35,7 +35,7 @@ pub(super) async fn run(host: &KubernetesHost, script: &str) -> io::Result<()> {
 }
 
 /// Returns a number that every transaction changes; `None` without nftables. It is much cheaper than a run of `nft`.
-pub(super) fn generation() -> Option<u32> {
+pub(crate) fn generation() -> Option<u32> {
     // linux/netfilter/nf_tables.h: `NFT_MSG_GETGEN` and `NFT_MSG_NEWGEN` of the subsystem 10.
     const GET: u16 = 0x0a10;
     const REPLY: u16 = 0x0a0f;

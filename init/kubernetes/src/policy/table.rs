@@ -4,15 +4,12 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
-};
 use tokio::fs;
 use tokio::time::{Instant, sleep};
 
 use super::script::{TABLE, removal};
 use crate::host::{KubernetesHost, RUN_DIR, failed};
-use crate::network::BRIDGE;
+use crate::network::{BRIDGE, generation};
 use crate::program;
 
 /// Has the script that was loaded last, for the next process. Like the table, it ends with a boot.
@@ -115,24 +112,4 @@ impl PolicyTable {
     async fn list(&self) -> io::Result<String> {
         program::run(&self.nft, &["list", "table", TABLE[0], TABLE[1]]).await
     }
-}
-
-/// Returns a number that changes with each transaction of nftables (`NFT_MSG_GETGEN` in Linux).
-fn generation() -> Option<u32> {
-    const GET_GENERATION: u16 = (10 << 8) | 16;
-    const NEW_GENERATION: u16 = GET_GENERATION - 1;
-    let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::NETFILTER));
-    let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol).ok()?;
-    // The header of netlink with length, type and `NLM_F_REQUEST`, and an empty one of netfilter.
-    let request =
-        [&20_u32.to_ne_bytes()[..], &GET_GENERATION.to_ne_bytes(), &1_u16.to_ne_bytes(), &[0; 12]];
-    send(&socket, &request.concat(), SendFlags::empty()).ok()?;
-    let mut reply = [0; 28];
-    recv(&socket, &mut reply[..], RecvFlags::DONTWAIT).ok()?;
-    // The first attribute has the number.
-    reply[24..]
-        .try_into()
-        .ok()
-        .map(u32::from_be_bytes)
-        .filter(|_| reply[4..6] == NEW_GENERATION.to_ne_bytes())
 }
