@@ -55,6 +55,7 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
         if has_pods {
             systemctl(&["stop", PODS_SLICE])?;
             kill_shims();
+            muster_kubernetes::removal::remove_filters();
         }
         // It fails for a unit that systemd has forgotten.
         systemctl(&["reset-failed", SERVICE]).ok();

@@ -2,12 +2,24 @@
 
 use std::io;
 use std::path::Path;
+use std::process::Command;
 
 use crate::host::{CNI_CONFIG, DNS_ZONE_FILE, KubernetesHost, RUN_DIR, failed};
-use crate::policy::PolicyTable;
+use crate::network::TUNNEL_TABLE;
+use crate::policy::{POLICY_SCRIPT, POLICY_TABLE, PolicyTable};
 use crate::program;
 use crate::spec::NodeSpec;
 use crate::units;
+
+/// Deletes the tunnel, and the tables that would drop the packets of another pod network. No pod runs any more. A reboot
+/// clears what fails.
+pub fn remove_filters() {
+    crate::network::delete_tunnel().ok();
+    for table in [POLICY_TABLE, ["inet", TUNNEL_TABLE]] {
+        Command::new("nft").args(["delete", "table"]).args(table).output().ok();
+    }
+    std::fs::remove_file(POLICY_SCRIPT).ok();
+}
 
 /// Kills the containers, whose pods are replaced on other nodes, and deletes the keys. The units have ended.
 /// Returns what has failed.

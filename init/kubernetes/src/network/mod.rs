@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 pub(crate) use self::firewall::filter_of;
+pub(crate) use self::firewall::tunnel_filter::TABLE as TUNNEL_TABLE;
 pub use self::firewall::{Firewall, FirewallState};
 use self::links::Link;
 pub(crate) use self::local::BRIDGE_NAME;
@@ -191,7 +192,8 @@ impl PodNetwork {
             let remedy = if local.routing().is_direct() { remedy } else { "" };
             unrouted.insert(peer.name.clone(), format!("{error}{remedy}"));
         }
-        let paths = NetworkPaths { local: local.clone(), own: own.clone(), mtu, peers };
+        let (local, own) = (local.clone(), own.clone());
+        let paths = NetworkPaths { local, own, mtu, peers, unrouted: unrouted.clone() };
         Ok(AppliedNetwork { paths, unrouted })
     }
 

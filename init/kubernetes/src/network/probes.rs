@@ -11,7 +11,7 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use muster_types::Subnet;
 use rand::seq::IteratorRandom as _;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::echo::ping;
@@ -23,6 +23,8 @@ const TIME_LIMIT: Duration = Duration::from_millis(1_800);
 /// Number of attempts to reach a Service or DNS, and the time between their starts.
 const ATTEMPTS: u32 = 4;
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(350);
+
+const KUBELET_PORT: u16 = 10250;
 
 /// Most subnets of each family that one node probes. Each call chooses others.
 const MAX_PEERS: usize = 16;
@@ -45,6 +47,8 @@ pub struct NetworkPaths {
     pub(super) own: Vec<Subnet>,
     pub(super) mtu: u32,
     pub(super) peers: Vec<PodPath>,
+    /// The reason why there is no route, by the name of the other node.
+    pub(super) unrouted: BTreeMap<String, String>,
 }
 
 /// The probes that have failed, each with the reason.
@@ -77,11 +81,18 @@ impl NetworkPaths {
         let targets: Vec<_> = (peers.iter())
             .flat_map(|peer| [0, largest(peer)].map(|size| (peer.pods.host(1), size)))
             .collect();
-        let answered = ping(own.host(1), &targets, end).await;
+        // For machines that block ping.
+        let connections = peers.iter().map(|peer| reaches(own.host(1), peer.pods.host(1), end));
+        let (answered, connected) =
+            tokio::join!(ping(own.host(1), &targets, end), join_all(connections));
         let problem = |(at, peer): (usize, &PodPath)| {
             let to = peer.pods.host(1);
             let why = match answered.as_ref().map(|all| (all[2 * at], all[2 * at + 1])) {
                 Ok((_, true)) => return None,
+                Ok((false, false)) if connected[at] => return None,
+                Ok((false, false)) if self.unrouted.contains_key(&peer.node) => {
+                    format!("no route to {}: {}", peer.pods, self.unrouted[&peer.node])
+                }
                 Ok((true, false)) => format!(
                     "packets of {} bytes to {to} are lost, and small ones arrive; lower cluster.network.mtu",
                     largest(peer)
@@ -117,6 +128,16 @@ impl NetworkPaths {
         let error = any_attempt(end, || look_up(server, &name)).await.err()?;
         Some(format!("{name} at {server} port 53: {error}; check the firewall"))
     }
+}
+
+/// Returns true if the other node's kubelet accepts a connection, within a third of the time.
+async fn reaches(from: IpAddr, to: IpAddr, end: Instant) -> bool {
+    let connect = async {
+        let socket = if to.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
+        socket.bind((from, 0).into())?;
+        socket.connect((to, KUBELET_PORT).into()).await
+    };
+    timeout_at(end - TIME_LIMIT * 2 / 3, connect).await.is_ok_and(|result| result.is_ok())
 }
 
 /// Starts attempts until one succeeds. Each may reach another endpoint.

@@ -213,19 +213,14 @@ impl PolicyEnforcer {
 }
 
 impl Sources {
-    /// Watches the policies, and from the first one on the rest: each node gets every change of every pod.
+    /// Watches everything even without a policy. Otherwise the pods of the first one would be open until the lists end.
     async fn follow(&self, specs: &SpecReceiver) {
-        let mut policies = self.policies.subscribe();
-        let rest = async {
-            // It fails only without the sender.
-            policies.wait_for(|all| all.as_ref().is_some_and(|all| !all.is_empty())).await.ok();
-            tokio::join!(
-                Box::pin(watch::run(client(specs), &self.pods)),
-                Box::pin(watch::run(client(specs), &self.namespaces)),
-                leases::follow(&self.leases)
-            );
-        };
-        tokio::join!(Box::pin(watch::run(client(specs), &self.policies)), rest);
+        tokio::join!(
+            Box::pin(watch::run(client(specs), &self.policies)),
+            Box::pin(watch::run(client(specs), &self.pods)),
+            Box::pin(watch::run(client(specs), &self.namespaces)),
+            leases::follow(&self.leases)
+        );
     }
 
     /// Renders a version after each change.

@@ -20,5 +20,6 @@ pub use self::enforcer::{PolicyEnforcer, PolicyStatus};
 pub use self::leases::{Lease, LeaseHolder};
 pub use self::objects::{Namespace, NetworkPolicy, Pod};
 pub use self::owners::PolicyInputs;
+pub(crate) use self::script::TABLE as POLICY_TABLE;
 pub use self::script::{RenderedTable, render};
-pub(crate) use self::table::PolicyTable;
+pub(crate) use self::table::{PolicyTable, SCRIPT_FILE as POLICY_SCRIPT};

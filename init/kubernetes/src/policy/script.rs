@@ -9,7 +9,7 @@ use super::rules::{Filter, Grant, Ruleset, resolve};
 use crate::network::BRIDGE_NAME;
 
 /// Family and name of the table.
-pub(super) const TABLE: [&str; 2] = ["inet", "muster-policy"];
+pub(crate) const TABLE: [&str; 2] = ["inet", "muster-policy"];
 
 /// The keyword and the type of the addresses of each family.
 const FAMILIES: [(&str, &str); 2] = [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")];

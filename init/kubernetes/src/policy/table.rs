@@ -13,7 +13,7 @@ use crate::network::{BRIDGE, generation};
 use crate::program;
 
 /// Has the script that was loaded last, for the next process. Like the table, it ends with a boot.
-const SCRIPT_FILE: &str = "/run/muster/network-policy.nft";
+pub(crate) const SCRIPT_FILE: &str = "/run/muster/network-policy.nft";
 
 /// Interval at which the kernel is asked whether any table has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,7 +3,7 @@
 pub(super) mod iptables;
 mod nftables;
 mod rules;
-mod tunnel_filter;
+pub(super) mod tunnel_filter;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -9,7 +9,7 @@ use crate::network::local::{BRIDGE_NAME, TUNNEL_NAME, TUNNEL_PORT};
 use crate::network::nft;
 use crate::program;
 
-const TABLE: &str = "muster-tunnel";
+pub(crate) const TABLE: &str = "muster-tunnel";
 
 /// The table as it was last written.
 #[derive(Debug, Default)]
@@ -32,7 +32,8 @@ impl TunnelFilter {
             return Ok(());
         }
         nft::run(host, &script).await?;
-        *self = Self { script, listed: list().await? };
+        // If another program has deleted it already, the next pass writes it again.
+        *self = Self { script, listed: list().await.unwrap_or_default() };
         Ok(())
     }
 }
