@@ -35,6 +35,7 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
         kubernetes,
         devices: _,
         snapshots: _,
+        etcd_flags: _,
         host: _,
         telemetry: _,
     } = settings;
@@ -93,7 +94,21 @@ pub fn ineffective(
     let of_host = of_host.map(|path| {
         (path, "has no effect: it is managed by the host, which is not Muster OS".to_owned())
     });
+    let reasons = reasons.chain(shutdown_without_logind(settings).filter(|_| has_kubernetes));
     reasons.chain(settings.telemetry.ineffective()).chain(files).chain(of_host).collect()
+}
+
+/// Returns kubelet's settings for a graceful shutdown, if it cannot ask systemd-logind to delay one.
+fn shutdown_without_logind(settings: &NodeSettings) -> impl Iterator<Item = (String, String)> {
+    let paths = settings.kubernetes.values().into_keys().filter(|path| {
+        path.starts_with("machine.kubelet.extraConfig.shutdownGracePeriod")
+            && !["/run/systemd/system", "/run/dbus/system_bus_socket"]
+                .iter()
+                .all(|one| Path::new(one).exists())
+    });
+    paths.map(|path| {
+        (path, "has no effect: kubelet needs systemd-logind and D-Bus for it".to_owned())
+    })
 }
 
 /// Returns the devices that this machine lacks, each with a message. May block.

@@ -160,6 +160,7 @@ impl SettingsController {
         let settings = config.settings(&self.name, self.role);
         (status.snapshots, status.telemetry) =
             (settings.snapshots, settings.telemetry.clone().into());
+        status.documents = settings.kubernetes.documents.clone();
         // Readers see the digest, and could guess a short secret by it.
         let settings = settings.redacted();
         let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());
@@ -167,6 +168,7 @@ impl SettingsController {
         status.ineffective = agreed::ineffective(&settings, self.role, self.has_kubernetes);
         status.pod_network = settings.kubernetes.pod_network;
         status.flags = settings.kubernetes.flags;
+        status.flags.insert(muster_init::units::etcd::NAME.as_str(), settings.etcd_flags);
         status.devices = settings.devices;
     }
 

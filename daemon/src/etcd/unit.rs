@@ -11,7 +11,7 @@ use muster_init::units::etcd::dir::EtcdDir;
 use muster_init::units::etcd::restore::install_staged;
 use muster_init::units::etcd::{
     CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
-    InitialCluster, InstalledEtcdProgram, TrustedAuthorities,
+    InitialCluster, InstalledEtcdProgram, NAME, TrustedAuthorities,
 };
 use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
@@ -21,6 +21,7 @@ use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, VersionText};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::config::agreed;
 use crate::etcd::clients as etcd_clients;
 use crate::etcd::live_restore::files::RestoreFiles;
 use crate::etcd::restore::EtcdRestoreSource;
@@ -102,6 +103,7 @@ impl EtcdUnitController {
         let (mut leaves, mut last_spec) = (None, None);
         let mut restarts = self.orders.get().restarts;
         let (steps, mut was_stopped) = (ClockStepDetector::watch(), false);
+        let mut config_version = None;
         loop {
             let order = self.orders.get();
             // The restart of a stopped etcd is its start.
@@ -109,6 +111,11 @@ impl EtcdUnitController {
                 restarts = order.restarts;
             }
             let state = Arc::clone(&states.borrow_and_update());
+            if config_version.replace(state.config_version()) != Some(state.config_version())
+                && let Ok(config) = agreed::of_state(&state)
+            {
+                self.handle.set_extra_flags(config.etcd_flags());
+            }
             let assignment = state.etcd().assignment(&self.group.me());
             // Before the unit follows: it must not count as ready for a former assignment.
             if let Some(blocked) = blocked(&assignment, None) {
@@ -130,6 +137,7 @@ impl EtcdUnitController {
                 }
             };
             let seen = unit.borrow_and_update().clone();
+            self.status.set_started_flags(NAME, self.handle.started_flags());
             self.publish_report(&state, &seen);
             self.publish(seen, blocked(&assignment, problem), leaves.as_ref());
             drop(state);

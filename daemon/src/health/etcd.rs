@@ -122,9 +122,12 @@ pub(super) fn alarms(inputs: &HealthInputs) -> RuleOutcome {
 }
 
 pub(super) fn near_quota(inputs: &HealthInputs) -> RuleOutcome {
+    let flags = crate::config::agreed::of_state(inputs.state).map(|config| config.etcd_flags());
+    let given = flags.ok().and_then(|flags| flags.get("quota-backend-bytes")?.parse().ok());
+    let quota: u64 = given.unwrap_or(EtcdTuning::default().quota);
     found(inputs.etcd.iter().flatten().filter_map(
         |wire::EtcdMemberStatus { node, db_size, .. }| {
-            let percent = db_size / (EtcdTuning::default().quota / 100);
+            let percent = db_size / (quota / 100);
             (percent >= 80).then(|| Finding::on(node, format!("{node} uses {percent} %")))
         },
     ))

@@ -133,9 +133,11 @@ impl NodeStatusProvider {
         let has_old_network =
             kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
         let is_outdated = |(unit, flags): &(UnitName, _)| {
+            let documents = kubernetes.started_documents.get(unit);
             !config.digest.is_empty()
                 && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
-                    || has_old_network && unit.as_str() == KUBELET)
+                    || has_old_network && unit.as_str() == KUBELET
+                    || documents.is_some_and(|own| *own != config.documents.of_unit(unit.as_str())))
         };
         let outdated = kubernetes
             .started_flags

@@ -7,19 +7,20 @@ use std::path::Path;
 
 use data_encoding::HEXLOWER;
 use muster_config::{Manifest, ManifestSource, split_manifest};
+use muster_init::releases::ReleaseStore;
 use muster_kubernetes::manifests::Manifests;
 use muster_types::kubernetes::ManifestObject;
+use muster_types::limits::MAX_MANIFEST_FILE;
 use ring::digest::{SHA256, digest};
 
-/// Largest file, in bytes. The definitions of a large operator have about 5 MiB.
-const MAX_FILE: u64 = 16 << 20;
+const MAX_FILE: u64 = MAX_MANIFEST_FILE as u64;
 
 /// Reads the objects. Of two objects with one name the second is a problem. May block.
-pub fn load(manifests: &[Manifest]) -> Manifests {
+pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
     let mut loaded = Manifests::default();
     let mut origins = BTreeMap::new();
     for Manifest { setting, source } in manifests {
-        let objects = objects(source).unwrap_or_else(|why| {
+        let objects = objects(source, uploads).unwrap_or_else(|why| {
             loaded.problems.insert(setting.clone(), why);
             Vec::new()
         });
@@ -36,9 +37,16 @@ pub fn load(manifests: &[Manifest]) -> Manifests {
     loaded
 }
 
-fn objects(source: &ManifestSource) -> Result<Vec<ManifestObject>, String> {
+fn objects(source: &ManifestSource, uploads: &ReleaseStore) -> Result<Vec<ManifestObject>, String> {
     match source {
         ManifestSource::Inline(text) => split_manifest(text),
+        ManifestSource::Upload(digest) => {
+            let stored = digest.parse().ok().and_then(|digest| uploads.get(&digest));
+            let path = stored.and_then(|stored| stored.objects().ok()).ok_or(
+                "this node has not fetched it yet; if that lasts, repeat `musterctl config upload`",
+            )?;
+            split_manifest(&read(&path).map_err(|error| format!("cannot read it: {error}"))?)
+        }
         ManifestSource::File { path, sha256 } => {
             let text = read(path).map_err(|error| {
                 format!("cannot read the file: {error}; copy it to each control-plane node")
@@ -81,13 +89,20 @@ mod tests {
             setting: setting.to_owned(),
             source: ManifestSource::File { path: path.to_owned(), sha256: sha256.to_owned() },
         };
-        let Manifests { objects, problems } = load(&[
-            manifest("cannot read", Path::new("/dev/zero"), &right),
-            manifest("expected 00", file.path(), "00"),
-            manifest("first", file.path(), &right),
-            manifest("is in first", file.path(), &right),
-        ]);
-        assert_eq!((objects.len(), problems.len()), (1, 3));
+        let Manifests { objects, problems } = load(
+            &[
+                manifest("cannot read", Path::new("/dev/zero"), &right),
+                manifest("expected 00", file.path(), "00"),
+                manifest("first", file.path(), &right),
+                manifest("is in first", file.path(), &right),
+                Manifest {
+                    setting: "not fetched".to_owned(),
+                    source: ManifestSource::Upload(right.clone()),
+                },
+            ],
+            &ReleaseStore::new("/nowhere".into(), 0),
+        );
+        assert_eq!((objects.len(), problems.len()), (1, 4));
         assert!(problems.iter().all(|(setting, why)| why.contains(setting)), "{problems:?}");
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_init::releases::ReleaseStore;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, Manifests, reconcile};
 use muster_types::ConfigVersion;
@@ -26,14 +27,19 @@ const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 type Problems = BTreeMap<String, String>;
 
 /// Runs until it is dropped.
-pub(super) async fn run(group: RaftGroup, mut client: KubernetesApiClient, status: StatusWriter) {
+pub(super) async fn run(
+    group: RaftGroup,
+    mut client: KubernetesApiClient,
+    uploads: ReleaseStore,
+    status: StatusWriter,
+) {
     let (mut changes, mut metrics) = (group.watch_state(), group.metrics());
     let (mut last, mut delay) = (None, FIRST_RETRY_DELAY);
     // A cluster without manifests has no problem with them while its API is away.
     let mut has_any = false;
     loop {
         let (version, leader) = (group.state().config_version(), metrics.borrow().current_leader);
-        let manifests = load(&group).await;
+        let manifests = load(&group, uploads.clone()).await;
         has_any |= !manifests.objects.is_empty();
         if last.replace((version, leader)) != Some((version, leader)) {
             delay = FIRST_RETRY_DELAY;
@@ -73,9 +79,9 @@ fn for_all(problem: String) -> Problems {
 }
 
 /// Reads the manifests of this node's state.
-async fn load(group: &RaftGroup) -> Manifests {
+async fn load(group: &RaftGroup, uploads: ReleaseStore) -> Manifests {
     let state = group.state();
-    let read = move || Ok(manifest_files::load(&agreed::of_state(&state)?.manifests()));
+    let read = move || Ok(manifest_files::load(&agreed::of_state(&state)?.manifests(), &uploads));
     let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
     read.unwrap_or_else(|why: String| Manifests { objects: Vec::new(), problems: for_all(why) })
 }

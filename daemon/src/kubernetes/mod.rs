@@ -315,7 +315,9 @@ impl KubernetesController {
         tasks.spawn("pod-network", pod_network.run());
         if let Some(group) = status.reader().group() {
             let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
-            tasks.spawn("manifests", manifests::run(group.clone(), client, status.clone()));
+            let uploads = self.node_calls.releases.store().clone();
+            tasks
+                .spawn("manifests", manifests::run(group.clone(), client, uploads, status.clone()));
             tasks.spawn(
                 "nodes",
                 nodes::run(
@@ -395,6 +397,7 @@ fn spec_without_keys(
         enforces_policies: false,
         flags: BTreeMap::new(),
         pod_network: PodNetworkSettings::default(),
+        documents: muster_types::UnitDocuments::default(),
         keys: KubernetesKeyFiles::default(),
     }
 }

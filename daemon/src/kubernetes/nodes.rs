@@ -1,4 +1,4 @@
-//! Keeps the Nodes of Kubernetes as the replicated state has the members: labels, the taint of the control plane,
+//! Keeps the Nodes of Kubernetes as the replicated state has the members: labels, annotations, taints,
 //! cordon and drain in rollouts, and deletion after a removal.
 //!
 //! Every control-plane node does it. A change applies only to the version of the Node that was read before the
@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_config::{ClusterConfig, is_kubernetes_label};
+use muster_config::{ClusterConfig, NodeTaint, is_kubernetes_label};
+use muster_kubernetes::api::node_extras::{NodeExtras, Taint};
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb, conditions, drain, rbac};
@@ -103,9 +104,16 @@ fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> Desire
     settings
         .labels
         .extend(member.is_control_plane().then(|| (CONTROL_PLANE.to_owned(), String::new())));
+    let taints = settings.kubernetes.taints.into_iter();
+    let taints = taints.map(|(key, NodeTaint { value, effect })| Taint { key, value, effect });
+    // The usual taint of the control plane has a record of its own.
+    let (usual, taints): (Vec<_>, _) =
+        taints.partition(|taint| taint.key == CONTROL_PLANE && taint.effect == "NoSchedule");
     DesiredNode {
         labels: settings.labels,
-        is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane,
+        extras: NodeExtras { taints, annotations: settings.kubernetes.annotations },
+        is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane
+            || !usual.is_empty(),
         is_cordoned,
     }
 }

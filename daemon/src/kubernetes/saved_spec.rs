@@ -13,7 +13,7 @@ use muster_pki::leaf::LeafCertificate;
 use muster_pki::{CertificateDer, Zeroizing};
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UNITS};
 use muster_types::pod_network::PodNetworkSettings;
-use muster_types::{NodeName, Role};
+use muster_types::{NodeName, Role, UnitDocuments};
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,8 @@ struct Record {
     secondary_address: Option<IpAddr>,
     network: ClusterNetwork,
     flags: BTreeMap<String, CommandLineFlags>,
+    #[serde(default)]
+    documents: UnitDocuments,
     keys: BTreeMap<String, String>,
     #[serde(default)]
     pod_network: PodNetworkSettings,
@@ -46,7 +48,15 @@ impl SavedSpec {
 
     pub(super) fn write(&self, spec: NodeSpec) -> io::Result<()> {
         let NodeSpec {
-            name, address, secondary_address, network, flags, keys, pod_network, ..
+            name,
+            address,
+            secondary_address,
+            network,
+            flags,
+            documents,
+            keys,
+            pod_network,
+            ..
         } = spec;
         let flags = flags.into_iter().map(|(unit, flags)| (unit.to_owned(), flags)).collect();
         let keys = KEYS.map(|file| (file.as_str().to_owned(), keys.get(file).to_owned())).into();
@@ -57,6 +67,7 @@ impl SavedSpec {
             secondary_address,
             network,
             flags,
+            documents,
             keys,
             pod_network,
             enforces_policies,
@@ -76,6 +87,7 @@ impl SavedSpec {
             secondary_address,
             network,
             mut flags,
+            documents,
             keys: mut texts,
             pod_network,
             enforces_policies,
@@ -100,6 +112,7 @@ impl SavedSpec {
             enforces_policies,
             flags,
             pod_network,
+            documents,
             keys,
         };
         (address == own && (client.not_before..client.not_after).contains(&now)).then_some(spec)
@@ -139,11 +152,14 @@ mod tests {
         let issuer = KubernetesCertificateIssuer::new(&replica.state, &id(1), &[], now).unwrap();
         let keys = NodeKeys::from_reply(issuer.join(&key.public()).unwrap(), &key).unwrap().keys;
         let flags = [(KUBELET, [("max-pods".to_owned(), "7".to_owned())].into())].into();
+        let documents =
+            UnitDocuments { kubelet: Some("{}".to_owned()), ..UnitDocuments::default() };
         let spec = NodeSpec {
             role: Role::Worker,
             enforces_policies: true,
             keys,
             flags,
+            documents,
             ..NodeSpec::example()
         };
         let (dir, address) = (tempfile::tempdir().unwrap(), spec.address);

@@ -130,6 +130,7 @@ impl SpecSource {
             let before = before.settings(&self.node.name, self.node.role).kubernetes;
             (spec.flags, spec.pod_network) = (before.flags, before.pod_network);
             spec.enforces_policies = spec.network.enforces_policies(before.network_policy);
+            spec.documents = before.documents;
         }
         if self.last_saved.as_ref() == Some(&spec) {
             return;
@@ -152,6 +153,8 @@ impl SpecSource {
             taints_control_plane,
             pod_network,
             network_policy,
+            taints,
+            documents,
             ..
         } = self.settings()?;
         let address =
@@ -209,9 +212,11 @@ impl SpecSource {
             enforces_policies: network.enforces_policies(network_policy),
             network,
             dns: self.settings.as_ref().map(|settings| settings.dns.server.clone()),
-            is_tainted: taints_control_plane && self.node.role == Role::ControlPlane,
+            is_tainted: taints_control_plane && self.node.role == Role::ControlPlane
+                || !taints.is_empty(),
             flags,
             pod_network,
+            documents,
             keys,
         })
     }

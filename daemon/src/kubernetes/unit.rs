@@ -59,6 +59,7 @@ impl UnitController {
             if name.as_str() == KUBELET {
                 self.status.set_started_pod_network(unit.started_pod_network());
             }
+            self.status.set_started_documents(name, unit.started_documents());
             self.status.set_started_version(name, unit.started_version());
             match (was_started, is_started) {
                 (false, true) => unit.start().await?,

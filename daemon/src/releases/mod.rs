@@ -3,6 +3,7 @@
 
 pub mod controller;
 pub mod sent;
+pub mod uploads;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};

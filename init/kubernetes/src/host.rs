@@ -80,6 +80,8 @@ pub struct KubernetesHost {
     pub(crate) may_lower_oom_score: bool,
     /// kube-proxy could use nftables. That takes runs of `nft`, so only the start of kube-proxy finds it out.
     pub(crate) has_nftables: bool,
+    /// The drop-ins on its disk that containerd accepts. Only the start of containerd reads them.
+    pub(crate) drop_ins: Vec<String>,
     /// The resolver's configuration for pods, which cannot reach the stub of systemd-resolved.
     pub(crate) resolv_conf: &'static str,
 }
@@ -101,6 +103,7 @@ impl KubernetesHost {
             may_lower_oom_score: capabilities(None)
                 .is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE)),
             has_nftables: false,
+            drop_ins: Vec::new(),
             resolv_conf: if Path::new(resolved).exists() { resolved } else { "/etc/resolv.conf" },
         }
     }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use muster_init::logs::LastLines;
 use muster_init::supervisor::Privileges;
 use muster_types::text::sanitize;
+use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -104,12 +106,30 @@ async fn output_of(
 ) -> io::Result<Output> {
     let mut command = command(program);
     command.args(arguments);
+    finish(privileges, command).await
+}
+
+/// Runs a program that can open `input` as the file `/dev/stdin`, as any user. The text reaches no disk.
+pub(crate) async fn output_with_input(
+    privileges: Privileges,
+    program: &Path,
+    arguments: &[&str],
+    input: &str,
+) -> io::Result<Output> {
+    let mut file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
+    file.write_all(input.as_bytes())?;
+    let mut command = command(program);
+    command.args(arguments).stdin(file);
+    finish(privileges, command).await
+}
+
+async fn finish(privileges: Privileges, mut command: Command) -> io::Result<Output> {
     privileges.apply_to(command.as_std_mut());
     let ended = timeout(TIMEOUT, command.output()).await;
     ended.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "it does not end"))?
 }
 
-fn last_line(printed: &[u8]) -> Option<String> {
+pub(crate) fn last_line(printed: &[u8]) -> Option<String> {
     // Old versions of Kubernetes print their usage or their stacks after the cause.
     let mut lines = LastLines::new(2);
     lines.feed(printed.trim_ascii_end());

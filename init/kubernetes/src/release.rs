@@ -9,13 +9,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use muster_files::PRIVATE_MODE;
-use muster_types::kubernetes::{CommandLineFlags, PROGRAMS, UpgradeStage};
+use muster_types::kubernetes::{PROGRAMS, UpgradeStage};
 
 use crate::host::{
     FORMER_DIR, KubernetesHost, RELEASE_DIR, RUN_DIR, STAGE_FILE, failed, make_directory,
 };
 use crate::program;
-use crate::units::UnitDefinition;
+use crate::spec::NodeSpec;
+use crate::units::{UnitDefinition, check_documents};
 
 /// Mount point of a program that is being checked.
 const CANDIDATE_DIR: &str = "/run/muster/candidate";
@@ -52,12 +53,12 @@ async fn replace_mount(directory: Option<&Path>, target: &str) -> io::Result<()>
     }
 }
 
-/// Lets a program of a release that is not installed yet check an operator's flags. `scratch` is a directory
+/// Lets a program of a release that is not installed yet check an operator's flags and documents. `scratch` is a directory
 /// for its copy, which is deleted afterwards.
 pub async fn check_flags(
     host: &KubernetesHost,
     (unit, program): (&UnitDefinition, &Path),
-    flags: &CommandLineFlags,
+    spec: &NodeSpec,
     scratch: &Path,
 ) -> io::Result<()> {
     let checked = async {
@@ -66,14 +67,30 @@ pub async fn check_flags(
         let copy = tokio::fs::copy(program, scratch.join(unit.name.as_str())).await;
         copy.map_err(failed(format!("copy {} to {}", unit.name, scratch.display())))?;
         mount(scratch, CANDIDATE_DIR).await?;
-        unit.check_flags(&KubernetesHost { release: CANDIDATE_DIR.into(), ..host.clone() }, flags)
-            .await
+        check_installed(
+            &KubernetesHost { release: CANDIDATE_DIR.into(), ..host.clone() },
+            unit,
+            spec,
+        )
+        .await
     }
     .await;
     // The next check replaces what is left.
     unmount(CANDIDATE_DIR).await.ok();
     fs::remove_dir_all(scratch).ok();
     checked
+}
+
+/// Like [`check_flags`], with the program that `host` has.
+pub async fn check_installed(
+    host: &KubernetesHost,
+    unit: &UnitDefinition,
+    spec: &NodeSpec,
+) -> io::Result<()> {
+    let flags = spec.flags.get(unit.name.as_str()).cloned().unwrap_or_default();
+    unit.check_flags(host, &flags).await?;
+    let checked = check_documents(host, unit.name.as_str(), &spec.documents, &flags).await;
+    checked.map_err(|(setting, why)| io::Error::other(format!("{setting}: {why}")))
 }
 
 async fn mount(directory: &Path, target: &str) -> io::Result<()> {

@@ -9,7 +9,7 @@ pub(crate) use muster_types::dns::DNS_ADDRESSES;
 use muster_types::dns::DnsSettings;
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UnitDescriptor};
 use muster_types::pod_network::PodNetworkSettings;
-use muster_types::{NodeName, Role};
+use muster_types::{NodeName, Role, UnitDocuments};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -37,13 +37,14 @@ pub struct NodeSpec {
     pub network: ClusterNetwork,
     /// `None` until the cluster's configuration is known. The DNS server then uses the last settings.
     pub dns: Option<DnsSettings>,
-    /// Its Node is to have the taint of the control plane.
+    /// Its Node is to have a taint: that of the control plane, or one of the operator.
     pub is_tainted: bool,
     /// It filters the packets of its pods as the network policies say.
     pub enforces_policies: bool,
     /// The operator's flags, by the name of their unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     pub pod_network: PodNetworkSettings,
+    pub documents: UnitDocuments,
     pub keys: KubernetesKeyFiles,
 }
 
@@ -175,6 +176,7 @@ impl NodeSpec {
             enforces_policies: false,
             flags: BTreeMap::new(),
             pod_network: PodNetworkSettings::default(),
+            documents: UnitDocuments::default(),
             keys: KubernetesKeyFiles::default(),
         }
     }

@@ -23,8 +23,8 @@ pub use chunk_set::ChunkSet;
 pub use chunks::{CHUNK, ChunkHasher};
 pub use digest::{Digest, DigestError};
 pub use manifest::{
-    Architecture, ComponentName, IMAGES, MAX_SIZE, ManifestError, NameError, PackedProgram,
-    RUNTIME, ReleaseChunk, ReleaseComponent, ReleaseManifest,
+    Architecture, ComponentName, IMAGES, MAX_SIZE, ManifestError, NameError, OBJECTS,
+    PackedProgram, RUNTIME, ReleaseChunk, ReleaseComponent, ReleaseManifest,
 };
 pub use semver::Version;
 pub use signature::{

@@ -30,6 +30,9 @@ const OS: &str = "os";
 /// The component that is no program: an archive of container images.
 pub const IMAGES: &str = "images";
 
+/// The only component of an uploaded manifest for Kubernetes.
+pub const OBJECTS: &str = "objects";
+
 /// The component that packs the container runtime and the CNI plugins. Released versions read no manifest with more
 /// than [`MAX_COMPONENTS`] components.
 pub const RUNTIME: &str = "runtime";
@@ -176,15 +179,33 @@ impl ReleaseManifest {
     /// Describes an archive of images whose bytes have passed the hasher. It spreads like a release, but is none: its
     /// other fields have no meaning.
     pub fn of_images(hasher: ChunkHasher) -> Self {
-        let components = vec![ReleaseComponent::new(ComponentName(IMAGES.to_owned()), hasher)];
+        Self::of_file(IMAGES, hasher)
+    }
+
+    /// Like [`Self::of_images`], for a text with objects of Kubernetes.
+    pub fn of_objects(hasher: ChunkHasher) -> Self {
+        Self::of_file(OBJECTS, hasher)
+    }
+
+    fn of_file(name: &str, hasher: ChunkHasher) -> Self {
+        let components = vec![ReleaseComponent::new(ComponentName(name.to_owned()), hasher)];
         let of = (Version::new(0, 0, 0), Architecture::X86_64);
         Self::new(of, FeatureLevel::FIRST, Version::new(0, 0, 0), components)
     }
 
     /// Returns true if it describes an archive of images, and no release.
     pub fn is_of_images(&self) -> bool {
+        self.is_of_file(IMAGES)
+    }
+
+    /// Returns true if it describes objects of Kubernetes, and no release.
+    pub fn is_of_objects(&self) -> bool {
+        self.is_of_file(OBJECTS)
+    }
+
+    fn is_of_file(&self, name: &str) -> bool {
         self.version == Version::new(0, 0, 0)
-            && matches!(&self.components[..], [only] if only.name.as_str() == IMAGES)
+            && matches!(&self.components[..], [only] if only.name.as_str() == name)
     }
 
     /// Parses and checks a manifest.
@@ -240,7 +261,11 @@ impl ReleaseManifest {
         if let Some(problem) = self.packing_problem(names.clone()) {
             return Some(problem);
         }
-        if !names.contains(MUSTERD) && !names.contains(OS) && !self.is_of_images() {
+        if !names.contains(MUSTERD)
+            && !names.contains(OS)
+            && !self.is_of_images()
+            && !self.is_of_objects()
+        {
             return Some(format!("it has no {MUSTERD}"));
         }
         let is_odd = |name: &&&str| names.contains(**name) != self.kubernetes.is_some();

@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use muster_files::{PRIVATE_MODE, rename_into_place, sync_tree, temporary_path};
 use muster_release::{
-    ChunkSet, Digest, IMAGES, MAX_HEAD, ReleaseChunk, ReleaseManifest, SignedManifest, TrustedKeys,
+    ChunkSet, Digest, IMAGES, MAX_HEAD, OBJECTS, ReleaseChunk, ReleaseManifest, SignedManifest,
+    TrustedKeys,
 };
 use rustix::fs::{FallocateFlags, fallocate, ftruncate};
 use rustix::io::Errno;
@@ -230,6 +231,11 @@ impl StoredRelease {
     /// trusts its digest.
     pub fn images(&self) -> Result<PathBuf, ReleaseError> {
         self.verified(IMAGES)
+    }
+
+    /// Like [`Self::images`], for objects of Kubernetes.
+    pub fn objects(&self) -> Result<PathBuf, ReleaseError> {
+        self.verified(OBJECTS)
     }
 
     /// Takes all chunks of an archive of images from a file, and verifies them.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::field::{Content, FieldDefinition, Patchability};
 use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
+use super::object;
 use super::problem::Problems;
 use super::schema::ConfigSchema;
 use super::shape::{Map, Shape};
@@ -116,7 +117,12 @@ impl Checker<'_> {
                     checker.section(node, field, path);
                 });
             }
-            (Content::Table { .. } | Content::Sections { .. }, _) => {
+            (Content::Object(check), Value::Map(_)) => {
+                if let Err(message) = check(&object::to_json(node)) {
+                    self.problems.add(node.line, path, message);
+                }
+            }
+            (Content::Table { .. } | Content::Sections { .. } | Content::Object(_), _) => {
                 self.wrong_type(node, "a mapping", path);
             }
             (Content::Many { or_one, .. }, _) => {

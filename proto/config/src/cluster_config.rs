@@ -8,9 +8,11 @@ use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
 use super::check;
+use super::components;
 use super::dns;
 use super::field::{BASE_LEVEL, FieldDefinition};
 use super::fields::CLUSTER_CONFIG;
+use super::fields::components::ETCD_FLAGS;
 use super::fields::os::INSTALL_DISK;
 use super::fields::patches::PATCHES;
 use super::fields::settings::{
@@ -28,7 +30,7 @@ use super::snapshots::SnapshotSchedule;
 use super::telemetry::{self, TelemetrySettings};
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
-use muster_types::kubernetes::ClusterNetwork;
+use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags};
 use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
 
 /// Feature level from which nodes read anchors, merge keys, a final `---` and quoted numbers.
@@ -54,6 +56,7 @@ pub struct NodeSettings {
     pub kubernetes: KubernetesSettings,
     pub devices: RequiredDevices,
     pub snapshots: SnapshotSchedule,
+    pub etcd_flags: CommandLineFlags,
     /// Settings that Muster OS applies.
     pub host: HostConfig,
     pub telemetry: TelemetrySettings,
@@ -156,6 +159,7 @@ impl ClusterConfig {
         NodeSettings {
             releases: self.releases(),
             snapshots: self.snapshots(),
+            etcd_flags: self.etcd_flags(),
             telemetry: TelemetrySettings::read(&tree),
             devices: RequiredDevices { disk: INSTALL_DISK.find(&tree).flatten(), links },
             kubernetes: KubernetesSettings::read(&tree),
@@ -200,7 +204,10 @@ impl ClusterConfig {
             let trees = patches.map(|patch| &patch.change).chain([&config.base]);
             let refused = |tree| [refused_flags(tree, network), refused_labels(tree)].concat();
             let refused = |tree| [refused(tree), dns::refused_settings(tree, network)].concat();
-            trees.flat_map(refused).collect::<BTreeSet<_>>()
+            trees
+                .flat_map(refused)
+                .chain(components::refused_flags(&config.base))
+                .collect::<BTreeSet<_>>()
         });
         let lines: Vec<_> = new.difference(&old).map(|(line, _)| line.as_str()).collect();
         if lines.is_empty() { Ok(()) } else { Err(lines.join("\n")) }
@@ -209,6 +216,11 @@ impl ClusterConfig {
     /// Returns the schedule of etcd's snapshots. No patch changes it.
     pub fn snapshots(&self) -> SnapshotSchedule {
         SnapshotSchedule::read(&self.base)
+    }
+
+    /// Returns the operator's flags of etcd. No patch changes them.
+    pub fn etcd_flags(&self) -> CommandLineFlags {
+        ETCD_FLAGS.find(&self.base).unwrap_or_default()
     }
 
     /// Returns the manifests, in the order in which they are applied. No patch changes them.
@@ -294,7 +306,12 @@ impl NodeSettings {
         let RequiredDevices { disk, .. } = &self.devices;
         let disk =
             disk.as_ref().map(|disk| (INSTALL_DISK.path().to_owned(), disk.display().to_string()));
+        let etcd = self
+            .etcd_flags
+            .iter()
+            .map(|(flag, value)| (below(ETCD_FLAGS.path(), flag), value.clone()));
         labels
+            .chain(etcd)
             .chain(sysctls)
             .chain(disk)
             .chain(self.host.values())
@@ -352,6 +369,7 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
     telemetry::check_destinations(&root, "", problems);
     check_bind_addresses(&root, problems);
     manifests::check_names(&root, problems);
+    components::check(&root, problems);
     root.remove(PATCHES.path());
     Some((root, patches))
 }

@@ -6,8 +6,10 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use muster_types::FeatureLevel;
+use serde_json::Value as Json;
 
 use super::kind::{AnyKind, Form, Kind};
+use super::object;
 use super::tree::{Value, YamlNode};
 
 /// Feature level of the first fields of the cluster's configuration.
@@ -67,6 +69,8 @@ pub(super) enum Content {
         value: &'static dyn AnyKind,
         max: usize,
     },
+    /// A mapping of any depth that another program defines. The function returns its first mistake.
+    Object(fn(&Json) -> Result<(), String>),
     /// Like `Table`, but each value is a mapping with this one field.
     Sections {
         key: &'static dyn AnyKind,
@@ -123,7 +127,7 @@ pub enum ChangeImpact {
 pub enum RestartTarget {
     Musterd,
     Etcd,
-    /// The unit of Kubernetes with this name. The field has its flags. An operator starts the rollout.
+    /// The unit with this name, at its next start. An operator starts the rollout.
     Kubernetes(&'static str),
 }
 
@@ -187,6 +191,7 @@ impl FieldDefinition {
             }
             Content::MappingList { max } => format!("list of mappings, at most {max}"),
             Content::PatchMapping => "mapping of fields".to_owned(),
+            Content::Object(_) => "mapping".to_owned(),
             Content::Table { key, value, max } => {
                 let [keys, values] = [key, value].map(|kind| kind.names()[1]);
                 format!("mapping of {keys} to {values}, at most {max}")
@@ -426,6 +431,14 @@ impl<T: Any + Send + Sync + Clone> Field<BTreeMap<String, Vec<T>>> {
             entry: FieldDefinition::new(path, content, Presence::Optional("")),
             read: read_sections,
         }
+    }
+}
+
+impl Field<Option<Json>> {
+    /// See [`Content::Object`].
+    pub(super) const fn object(path: &'static str, check: fn(&Json) -> Result<(), String>) -> Self {
+        let entry = FieldDefinition::new(path, Content::Object(check), Presence::Optional(""));
+        Self { entry, read: |_, node| Some(node.map(object::to_json)) }
     }
 }
 

@@ -9,6 +9,7 @@
 
 pub(super) mod authorities;
 pub(super) mod cluster;
+pub(super) mod components;
 pub(super) mod dns;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
@@ -56,6 +57,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
         pod_network::ALL,
         network_policy::ALL,
         os::ALL,
+        components::ALL,
         telemetry::ALL,
         patches::ALL,
         patches::BY_LABEL,

@@ -81,6 +81,7 @@ fn property(shape: &Shape, place: Place) -> Object<String, Value> {
 fn value(entry: &FieldDefinition) -> Object<String, Value> {
     match entry.content() {
         Content::One(kind) => scalar(kind),
+        Content::Object(_) => object(json!({ "type": "object" })),
         Content::Many { of, max, is_set, or_one, if_empty } => {
             let mut list = object(json!({ "type": "array", "items": scalar(of), "maxItems": max }));
             if is_set {

@@ -228,6 +228,11 @@ pub(super) static MANIFEST: Kind<Arc<str>> = Kind::scalar(["text", "texts"], val
 
 pub(super) static SHA256: Kind<String> = Kind::scalar(["SHA-256", "SHA-256"], value::sha256);
 
+pub(super) static UPLOAD_DIGEST: Kind<String> = Kind::scalar(["digest", "digests"], |text| {
+    value::sha256(text)
+        .map_err(|_| "is not a digest, as `musterctl config upload` prints it".to_owned())
+});
+
 /// `None` for `off`.
 pub(super) static INTERVAL: Kind<Option<Duration>> =
     Kind::text(["time or `off`", "times"], "^([0-9]+[smhd]|off)$", value::interval);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use muster_types::UnitDocuments;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, CommandLineFlags, KUBELET, SecondarySubnets,
 };
@@ -10,12 +11,15 @@ use muster_types::pod_network::PodNetworkSettings;
 
 use super::SecretText;
 use super::checked::CheckedDocument;
+use super::components;
 use super::dns::PodDnsConfig;
+use super::fields::components::{ANNOTATIONS, TAINTS, is_of_kubernetes, unit_of};
 use super::fields::network_policy::ENABLED as NETWORK_POLICY;
 use super::fields::pod_network;
 use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
+use super::node_metadata::{NodeTaint, is_kubernetes_label};
 use super::problem::Problems;
 use super::tree::{YamlNode, child_path};
 
@@ -67,6 +71,9 @@ pub struct KubernetesSettings {
     pub taints_control_plane: bool,
     /// `None` leaves it to [`ClusterNetwork::enforces_policies`].
     pub network_policy: Option<bool>,
+    pub taints: BTreeMap<String, NodeTaint>,
+    pub annotations: BTreeMap<String, String>,
+    pub documents: UnitDocuments,
     pub manifests: Vec<Manifest>,
     pub pod_network: PodNetworkSettings,
     /// URLs of the mirrors of each registry. A registry is a plain file name, and a URL needs no escape in quotes.
@@ -89,14 +96,6 @@ const KEY_FLAGS: [&str; 12] = [
     "service-account-private-key-file",
     "service-account-signing-endpoint",
 ];
-
-/// Returns true if Kubernetes accepts the key of a label that the configuration has accepted. Its prefix must be a
-/// subdomain of RFC 1123 in lower case.
-pub fn is_kubernetes_label(key: &str) -> bool {
-    key.split_once('/').is_none_or(|(prefix, _)| {
-        !prefix.ends_with('.') && !prefix.contains(|c: char| c == '_' || c.is_ascii_uppercase())
-    })
-}
 
 /// Returns the refusal and the value of each label that Kubernetes rejects.
 pub(super) fn refused_labels(tree: &YamlNode) -> Vec<(String, String)> {
@@ -228,7 +227,9 @@ pub(super) fn check_bind_addresses(root: &YamlNode, problems: &mut Problems) {
 impl KubernetesSettings {
     /// Returns true if the setting with this path is one of Kubernetes.
     pub fn has(path: &str) -> bool {
-        Self::unit_of(path).is_some()
+        is_of_kubernetes(path)
+            || pod_network::has(path)
+            || settings::flag_fields().any(|(_, field)| path.starts_with(field.path()))
             || PodDnsConfig::has(path)
             || path == NETWORK_POLICY.path()
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
@@ -255,6 +256,9 @@ impl KubernetesSettings {
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
             pod_network: pod_network::read(tree),
             network_policy: NETWORK_POLICY.find(tree).flatten(),
+            taints: TAINTS.find(tree).unwrap_or_default(),
+            annotations: ANNOTATIONS.find(tree).unwrap_or_default(),
+            documents: components::documents(tree),
             manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
             mirrors: settings::MIRRORS.find(tree).unwrap_or_default(),
         }
@@ -267,11 +271,19 @@ impl KubernetesSettings {
             .map(|(unit, _)| unit)
             .or_else(|| PodDnsConfig::unit_of(path))
             .or_else(|| pod_network::has(path).then_some(KUBELET))
+            .or_else(|| unit_of(path))
     }
 
     /// Every setting that differs from its default, as text, by its path in the document.
     pub fn values(&self) -> BTreeMap<String, String> {
         let mut values = pod_network::values(self.pod_network);
+        values.extend(components::values(&self.documents));
+        for (key, taint) in &self.taints {
+            values.insert(child_path(TAINTS.path(), key), taint.to_string());
+        }
+        for (key, value) in &self.annotations {
+            values.insert(child_path(ANNOTATIONS.path(), key), value.clone());
+        }
         for (unit, field) in settings::flag_fields() {
             let flags = self.flags.get(unit).into_iter().flatten();
             values
@@ -297,6 +309,7 @@ impl KubernetesSettings {
             let text = match source {
                 ManifestSource::Inline(text) => text.to_string(),
                 ManifestSource::File { sha256, .. } => format!("sha256 {sha256}"),
+                ManifestSource::Upload(digest) => digest.clone(),
             };
             values.insert(setting.clone(), text);
         }

@@ -9,6 +9,8 @@
 mod check;
 mod checked;
 mod cluster_config;
+mod component_rules;
+mod components;
 mod difference;
 mod dns;
 #[cfg(test)]
@@ -16,6 +18,7 @@ mod docs;
 mod document;
 mod edit;
 mod effective;
+mod etcd_flags;
 mod field;
 mod fields;
 #[cfg(test)]
@@ -28,7 +31,9 @@ mod leaf;
 mod limits;
 mod manifest_objects;
 mod manifests;
+mod node_metadata;
 mod node_patch;
+mod object;
 mod os;
 mod patches;
 mod pattern;
@@ -66,10 +71,11 @@ pub use effective::{
 pub use field::{ChangeImpact, FieldDefinition, Patchability, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
-pub use kubernetes::{KubernetesConfig, KubernetesSettings, is_kubernetes_label};
+pub use kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
 pub use manifest_objects::split_manifest;
 pub use manifests::{Manifest, ManifestSource};
+pub use node_metadata::{NodeTaint, is_kubernetes_label};
 pub use node_patch::{NodeDocument, set_node_patch, shared_document};
 pub use os::{
     Addressing, BondConfig, BridgeConfig, DataDisk, DataPartition, DeviceSelector, DiskSelector,

@@ -35,6 +35,15 @@ pub(super) const MAX_PATCHES: usize = 256;
 /// Most additional flags of one program.
 pub(super) const MAX_FLAGS: usize = 64;
 
+/// Most drop-ins of containerd.
+pub(super) const MAX_DROP_INS: usize = 32;
+
+/// Most admission plugins with a configuration.
+pub(super) const MAX_ADMISSION_PLUGINS: usize = 32;
+
+/// Bytes of an annotation's value. [`MAX_LABELS`] of them stay below the 256 KiB that Kubernetes allows.
+pub(super) const MAX_ANNOTATION: usize = 3072;
+
 /// Most additional names in the API server's certificate.
 pub(super) const MAX_CERT_SANS: usize = 32;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::fields::components::UPLOADS;
 use super::fields::kubernetes_settings::{
     INLINE_CONTENTS, INLINE_MANIFESTS, INLINE_NAME, MANIFEST_FILES, MANIFEST_PATH, MANIFEST_SHA256,
 };
@@ -27,9 +28,11 @@ pub enum ManifestSource {
         path: PathBuf,
         sha256: String,
     },
+    /// An upload that each control-plane node keeps, by its digest in lower-case hexadecimal.
+    Upload(String),
 }
 
-/// Returns the manifests of a document, each with its line: the files, then the inline ones.
+/// Returns the manifests of a document, each with its line: the files, the uploads, then the inline ones.
 pub(super) fn read(root: &YamlNode) -> impl Iterator<Item = (Manifest, usize)> {
     let items = |path| root.at(path).map_or(&[][..], YamlNode::items).iter();
     let files = items(MANIFEST_FILES.path()).filter_map(|item| {
@@ -42,7 +45,12 @@ pub(super) fn read(root: &YamlNode) -> impl Iterator<Item = (Manifest, usize)> {
         let source = ManifestSource::Inline(INLINE_CONTENTS.find(item)?);
         Some((Manifest { setting, source }, item.line))
     });
-    files.chain(inline)
+    let line = root.line_of(UPLOADS.path());
+    let uploads = UPLOADS.find(root).into_iter().flatten().map(move |(name, digest)| {
+        let setting = child_path(UPLOADS.path(), &name);
+        (Manifest { setting, source: ManifestSource::Upload(digest) }, line)
+    });
+    files.chain(uploads).chain(inline)
 }
 
 /// Reports manifests that have the same name.

@@ -4,6 +4,7 @@ use muster_types::ConfigFiles;
 
 use super::cluster_config::NodeSettings;
 use super::fields::CLUSTER_CONFIG;
+use super::fields::components::DROP_INS;
 use super::fields::kubernetes_settings::INLINE_CONTENTS;
 use super::fields::os::ENV;
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};
@@ -15,8 +16,8 @@ use super::tree::{self, Value, YamlNode};
 use super::value::REDACTED;
 use super::write;
 
-/// Returns the files without comments, and without the values that may be secrets: the contents of files
-/// and manifests, the keys among the kernel's parameters, the tags of logs, and what this version does not know.
+/// Returns the files without comments, and without the values that may be secrets: the contents of files,
+/// drop-ins and manifests, the keys among the kernel's parameters, the tags of logs, and what this version does not know.
 pub fn redact(files: &ConfigFiles) -> ConfigFiles {
     let redacted = files.iter().map(|(name, text)| {
         let root = tree::load(text, &mut Problems::default());
@@ -50,7 +51,7 @@ fn strip(node: &mut YamlNode, known: &Map) {
                 secrets.for_each(|value| value.node = redacted());
             }
             (Some(Shape::Value(entry)), Value::Map(values))
-                if [ENV.path(), LOG_TAGS.path()].contains(&entry.path()) =>
+                if [ENV.path(), LOG_TAGS.path(), DROP_INS.path()].contains(&entry.path()) =>
             {
                 for value in values {
                     value.node = redacted();
@@ -80,6 +81,9 @@ impl NodeSettings {
         secrets.for_each(|(_, value)| REDACTED.clone_into(value));
         for encoding in self.telemetry.log_destinations.values_mut() {
             encoding.tags.values_mut().for_each(|value| REDACTED.clone_into(value));
+        }
+        for text in self.kubernetes.documents.containerd.values_mut() {
+            REDACTED.clone_into(text);
         }
         for manifest in &mut self.kubernetes.manifests {
             if let ManifestSource::Inline(text) = &mut manifest.source {

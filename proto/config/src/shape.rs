@@ -104,6 +104,7 @@ impl Shape {
         match entry.content() {
             Content::One(_)
             | Content::Many { .. }
+            | Content::Object(_)
             | Content::Table { .. }
             | Content::Sections { .. } => Self::Value(entry),
             Content::MappingList { max } => Self::MappingList { entry, max, of: Map::default() },

@@ -190,9 +190,8 @@ pub(super) fn to_json(node: &YamlNode) -> Json {
     match &node.value {
         Value::Null | Value::Leaf(_) => Json::Null,
         Value::Scalar { text, quoted } => {
-            let typed =
-                text.parse::<i64>().map(Json::from).or(text.parse::<bool>().map(Json::from));
-            let typed = typed.ok().filter(|typed| !quoted && typed.to_string().eq(text.as_str()));
+            let typed = text.parse().map(Json::Number).ok().or(text.parse().map(Json::Bool).ok());
+            let typed = typed.filter(|typed| !quoted && typed.to_string().eq(text.as_str()));
             typed.unwrap_or_else(|| text.as_str().into())
         }
         Value::List(items) => items.iter().map(to_json).collect(),

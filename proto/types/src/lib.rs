@@ -22,6 +22,7 @@ pub mod role;
 mod subnet;
 pub mod text;
 pub mod time;
+mod unit_documents;
 pub mod version;
 pub mod wire;
 
@@ -33,6 +34,7 @@ pub use operator_key::{OperatorKey, P256Point};
 pub use role::{OperatorRole, Role};
 pub use subnet::Subnet;
 pub use time::{DurationMillis, UnixMillis};
+pub use unit_documents::UnitDocuments;
 pub use version::{ConfigVersion, FeatureLevel, LogIndex, Timeline, VersionText};
 
 /// The files of a cluster's configuration: the text of each by its name.

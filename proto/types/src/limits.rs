@@ -135,3 +135,6 @@ pub const MAX_RELEASE_CHUNK: usize = 1 << 20;
 
 /// Chunks that one request for a chunk of a release may name.
 pub const MAX_WANTED_CHUNKS: usize = 64;
+
+/// Bytes of a manifest for Kubernetes in a file. The definitions of a large operator have about 5 MiB.
+pub const MAX_MANIFEST_FILE: usize = 16 << 20;

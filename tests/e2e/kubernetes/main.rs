@@ -23,6 +23,7 @@ mod restore;
 mod rotation;
 mod routed;
 mod runtime_upgrade;
+mod settings;
 mod status;
 mod tunnel;
 mod upgrade;

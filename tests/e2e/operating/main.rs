@@ -1,6 +1,7 @@
 //! A node's start and local clusters, as an operator meets them on one machine.
 
 mod bad_input;
+mod components;
 mod config;
 mod dashboard;
 mod import;

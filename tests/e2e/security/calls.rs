@@ -44,6 +44,9 @@ const IMPORT: &str = concat!(
 /// No node has a containerd that would read the file.
 const IMPORT_IMAGES: &str = concat!("image import ", env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
 
+const UPLOAD: &str =
+    concat!("config upload ", env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes/web.yaml");
+
 /// The snapshot is of another cluster.
 const RESTORE: &str =
     concat!("etcd restore ", env!("CARGO_MANIFEST_DIR"), "/../init/backup/samples/snapshot.gz");
@@ -98,6 +101,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::ListOperators, "operator list", 0, &[0]),
     row(OperatorMethod::ListOperators, "get operators", 0, &[0]),
     row(OperatorMethod::ListAudit, "audit", 0, &[0]),
+    row(OperatorMethod::UploadManifest, UPLOAD, 0, &[0]),
     row(OperatorMethod::ApplyConfig, "config apply -f /dev/null", 0, &[0]),
     row(OperatorMethod::ApplyConfig, "apply -f /dev/null", 0, &[0]),
     row(OperatorMethod::ApplyConfig, r#"config patch -p {"machine":null}"#, 0, &[0]),

@@ -16,6 +16,7 @@ mod schema;
 mod show;
 mod status;
 mod talos;
+mod upload;
 mod validate;
 
 use clap::Subcommand;
@@ -35,6 +36,7 @@ use self::schema::Schema;
 pub(crate) use self::show::Get;
 use self::status::Status;
 pub(crate) use self::talos::layer::Layer;
+use self::upload::Upload;
 use self::validate::Validate;
 use super::failure::CommandFailure;
 use crate::client::ApiClient;
@@ -46,6 +48,7 @@ pub(crate) enum ConfigCommand {
     Get(Get),
     Apply(Apply),
     Patch(Patch),
+    Upload(Upload),
     Confirm(Confirm),
     Diff(Diff),
     Edit(Edit),
@@ -77,6 +80,7 @@ impl ConfigCommand {
             Self::Get(get) => get.run(&mut api()?, out).await,
             Self::Apply(apply) => apply.run(&mut api()?, out).await,
             Self::Patch(patch) => patch.run(&mut api()?, out).await,
+            Self::Upload(upload) => upload.run(&mut api()?, out).await,
             Self::Confirm(confirm) => confirm.run(&mut api()?, out).await,
             Self::Diff(diff) => diff.run(&mut api()?, out).await,
             Self::Edit(edit) => edit.run(&mut api()?, out).await,

@@ -133,6 +133,18 @@ impl NodeService {
         }
     }
 
+    /// Returns the role of the calling member.
+    fn role_of<T>(&self, request: &Request<T>) -> Result<Role, Status> {
+        let node = RpcCaller::of(request)?.node_id;
+        Ok(self
+            .node_status
+            .trust
+            .borrow()
+            .directory
+            .get(&node)
+            .map_or(Role::Worker, |peer| peer.role))
+    }
+
     /// Rejects a call of a member that sends too many.
     fn limit_rate(&self, node: NodeId, call: LimitedCall) -> Result<(), Status> {
         let mut limiter = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
@@ -454,14 +466,19 @@ impl Node for NodeService {
         &self,
         request: Request<DescribeReleaseRequest>,
     ) -> Result<Response<DescribeReleaseReply>, Status> {
-        releases::describe(&self.node_calls.releases, &request.into_inner()).map(Response::new)
+        let caller = self.role_of(&request)?;
+        releases::describe(&self.node_calls.releases, caller, &request.into_inner())
+            .map(Response::new)
     }
 
     async fn fetch_release_chunk(
         &self,
         request: Request<FetchReleaseChunkRequest>,
     ) -> Result<Response<FetchReleaseChunkReply>, Status> {
-        releases::fetch(&self.node_calls.releases, request.into_inner()).await.map(Response::new)
+        let caller = self.role_of(&request)?;
+        releases::fetch(&self.node_calls.releases, caller, request.into_inner())
+            .await
+            .map(Response::new)
     }
 }
 

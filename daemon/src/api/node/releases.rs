@@ -7,32 +7,43 @@ use muster_messages::node::{
     DescribeReleaseReply, DescribeReleaseRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
 };
 use muster_release::Digest;
+use muster_types::Role;
 use muster_types::limits::MAX_WANTED_CHUNKS;
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::releases::NodeReleases;
 
-fn find(releases: &NodeReleases, digest: &[u8]) -> Result<Arc<StoredRelease>, Status> {
+/// Finds a release for a member with this role. An uploaded manifest may have Secrets, so a worker gets none.
+fn find(
+    releases: &NodeReleases,
+    digest: &[u8],
+    caller: Role,
+) -> Result<Arc<StoredRelease>, Status> {
     let digest = Digest::from_slice(digest);
     let digest = digest.ok_or_else(|| Status::invalid_argument("a release has 32 bytes"))?;
-    releases.store().get(&digest).ok_or_else(|| Status::not_found("this node does not have it"))
+    let found = releases.store().get(&digest);
+    let found =
+        found.filter(|found| caller == Role::ControlPlane || !found.manifest().is_of_objects());
+    found.ok_or_else(|| Status::not_found("this node does not have it"))
 }
 
 pub(super) fn describe(
     releases: &NodeReleases,
+    caller: Role,
     request: &DescribeReleaseRequest,
 ) -> Result<DescribeReleaseReply, Status> {
-    let release = find(releases, &request.release)?;
+    let release = find(releases, &request.release, caller)?;
     let head = if request.with_head { release.signed().to_head() } else { Vec::new() };
     Ok(DescribeReleaseReply { head, held: release.held().to_bytes() })
 }
 
 pub(super) async fn fetch(
     releases: &NodeReleases,
+    caller: Role,
     request: FetchReleaseChunkRequest,
 ) -> Result<FetchReleaseChunkReply, Status> {
-    let release = find(releases, &request.release)?;
+    let release = find(releases, &request.release, caller)?;
     let wanted = request.wanted.into_iter().take(MAX_WANTED_CHUNKS);
     let wanted = wanted.filter_map(|number| usize::try_from(number).ok());
     let chosen = releases.choose(&release, wanted, Instant::now().into_std());
@@ -42,4 +53,26 @@ pub(super) async fn fetch(
     // The disk has damaged the chunk. The caller gets it elsewhere.
     let body = body.map_err(|error| Status::data_loss(muster_types::error::chain(&error)))?;
     Ok(FetchReleaseChunkReply { number: u32::try_from(chosen).unwrap_or(u32::MAX), body })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_release::{ChunkHasher, ReleaseManifest, SignedManifest};
+
+    use super::*;
+
+    #[test]
+    fn a_worker_gets_no_uploaded_manifest() {
+        let directory = tempfile::tempdir().unwrap();
+        let releases = NodeReleases::new(directory.path());
+        releases.store().load().unwrap();
+        let mut hasher = ChunkHasher::default();
+        hasher.update(b"a");
+        let signed =
+            SignedManifest::parse(ReleaseManifest::of_objects(hasher).to_bytes().unwrap()).unwrap();
+        let digest = releases.store().create(&signed).unwrap().digest();
+        let found = [Role::ControlPlane, Role::Worker]
+            .map(|role| find(&releases, digest.as_bytes(), role).is_ok());
+        assert_eq!(found, [true, false]);
+    }
 }

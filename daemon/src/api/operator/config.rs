@@ -98,6 +98,7 @@ impl OperatorContext {
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
         after.check_additions(&old, network).map_err(Status::invalid_argument)?;
+        self.check_uploads(&old, &after)?;
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });
@@ -272,13 +273,18 @@ fn flag_verdict(
     Ok(nodes)
 }
 
-/// Returns the refusal for a node's first problem with one of these units. Its path is the unit, or the unit and a flag.
+/// Returns the refusal for a node's first problem with one of these units. Its path is the unit, or the unit and a flag
+/// or a setting.
 fn flag_refusal(units: &[&str], node: &wire::NodeConfigStatus) -> Option<Status> {
     node.problems.iter().find_map(|problem| {
         let unit = problem.path.split(' ').next().filter(|unit| units.contains(unit))?;
+        let setting = problem.path.split(' ').nth(1).filter(|word| !word.starts_with("--"));
+        let (verdict, wrong) = match setting {
+            Some(setting) => ("rejects the configuration", sanitize(setting)),
+            None => ("would not start", format!("its extraArgs; `{unit} --help` lists its flags")),
+        };
         Some(Status::invalid_argument(format!(
-            "{unit} on {} would not start: {}\nnothing was changed\n\
-             try: correct its extraArgs; `{unit} --help` lists its flags",
+            "{unit} on {} {verdict}: {}\nnothing was changed\ntry: correct {wrong}",
             node.node,
             sanitize(&problem.message)
         )))

@@ -24,6 +24,7 @@ mod kubernetes_status;
 mod kubernetes_upgrade;
 mod last_lines;
 mod machine;
+mod manifests;
 mod measured;
 mod members;
 mod nodes;

@@ -25,7 +25,7 @@ impl OperatorContext {
         let state = self.current().await?;
         let signed = SignedManifest::from_head(&request.head);
         let signed = signed.map_err(|error| Status::invalid_argument(chain(&error)))?;
-        if signed.manifest().is_of_images() {
+        if signed.manifest().is_of_images() || signed.manifest().is_of_objects() {
             return Err(Status::invalid_argument("the release has no musterd"));
         }
         let verified = signed.verify(&keys(&state)?);
@@ -137,7 +137,7 @@ fn keys(state: &ClusterState) -> Result<TrustedKeys, Status> {
 }
 
 /// Runs work on the disk.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ReleaseError> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_config::{RequiredDevices, SnapshotSchedule, TelemetrySettings};
 use muster_types::kubernetes::CommandLineFlags;
-use muster_types::{ConfigVersion, UnixMillis};
+use muster_types::{ConfigVersion, UnitDocuments, UnixMillis};
 
 /// State of the settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct ConfigStatus {
     /// The flags that it has for each unit.
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     pub pod_network: muster_types::pod_network::PodNetworkSettings,
+    /// The documents that it has for the units.
+    pub documents: UnitDocuments,
     /// Muster OS has other settings than those that it has booted with.
     pub needs_reboot: bool,
     /// The devices that it requires.

@@ -11,6 +11,7 @@ use muster_kubernetes::network::NetworkPaths;
 use muster_kubernetes::policy::PolicyStatus;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
+use muster_types::UnitDocuments;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeId, NodeName, UnixMillis};
@@ -51,6 +52,8 @@ pub struct KubernetesStatus {
     pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
     pub started_flags: BTreeMap<UnitName, CommandLineFlags>,
+    /// The same for the documents.
+    pub started_documents: BTreeMap<UnitName, UnitDocuments>,
     /// The settings of the pod network that kubelet was started with.
     pub started_pod_network: Option<PodNetworkSettings>,
     /// `None` until the routes are set.
@@ -106,6 +109,11 @@ impl StatusWriter {
 
     pub fn set_network_paths(&self, paths: NetworkPaths) {
         self.set(|node| &mut node.kubernetes.paths, Some(Arc::new(paths)));
+    }
+
+    pub fn set_started_documents(&self, unit: UnitName, documents: Option<UnitDocuments>) {
+        let Some(documents) = documents else { return };
+        self.set(|node| node.kubernetes.started_documents.entry(unit).or_default(), documents);
     }
 
     pub fn set_started_version(&self, unit: UnitName, version: Option<ProgramVersion>) {

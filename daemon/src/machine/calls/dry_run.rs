@@ -1,8 +1,11 @@
 //! This node's part in a dry run of a configuration: the settings that it could not make. Changes nothing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_config::ClusterConfig;
+use muster_config::{ClusterConfig, ManifestSource, NodeSettings};
+use muster_init::units::UnitName;
+use muster_init::units::etcd::{self, EtcdProgram};
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
@@ -14,6 +17,7 @@ use super::NodeCalls;
 use super::reply::blocking;
 use crate::config::agreed;
 use crate::kubernetes::{dns_loops, manifest_files};
+use crate::releases::uploads;
 use crate::startup::state_dir::StateDir;
 
 impl NodeCalls {
@@ -31,38 +35,17 @@ impl NodeCalls {
         );
         let mut problems =
             agreed::ineffective(&settings, self.status.role, paths.kubernetes.is_some());
-        let network = self
-            .status
-            .status
-            .get(|node| Some(node.kubernetes.specs.as_ref()?.borrow().network.clone()));
-        if let (Some(programs), Some(network)) = (&paths.kubernetes, network) {
-            let host =
-                KubernetesHost::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
-            for unit in units::of_node(self.status.role, &network) {
-                let Some(flags) = settings.kubernetes.flags.get(unit.name.as_str()) else {
-                    continue;
-                };
-                // Until its restart, the unit has the ports of an earlier version.
-                let present: Vec<CommandLineFlags> = self.status.status.get(|node| {
-                    let agreed = node.config.flags.get(unit.name.as_str());
-                    let started = node.kubernetes.started_flags.get(&unit.name);
-                    agreed.into_iter().chain(started).cloned().collect()
-                });
-                let name = &self.status.name;
-                for (flag, port) in unit.busy_ports(flags, &present) {
-                    problems.insert(
-                        format!("{} --{flag}", unit.name),
-                        format!("TCP port {port} is in use; see `musterctl netstat --listening -n {name}`"),
-                    );
-                }
-                if let Err(error) = unit.check_flags(&host, flags).await {
-                    problems.insert(unit.name.to_string(), error.to_string());
-                }
-            }
-        }
+        problems.extend(Box::pin(self.unit_problems(&settings)).await);
+        problems.extend(Box::pin(self.etcd_problem(&settings.etcd_flags)).await);
         if self.status.role == Role::ControlPlane && paths.kubernetes.is_some() {
-            let manifests = config.manifests();
-            problems.extend(blocking(move || manifest_files::load(&manifests)).await?.problems);
+            let (mut manifests, store) = (config.manifests(), self.releases.store().clone());
+            // This node fetches an upload only once the configuration has it.
+            manifests.retain(|manifest| {
+                !matches!(&manifest.source, ManifestSource::Upload(digest)
+                    if !digest.parse().is_ok_and(|digest| uploads::is_held(&store, &digest)))
+            });
+            problems
+                .extend(blocking(move || manifest_files::load(&manifests, &store)).await?.problems);
         }
         problems.extend(
             dns_loops::problems(&self.status.status, &settings.kubernetes.dns.server).await,
@@ -81,5 +64,67 @@ impl NodeCalls {
         let problems =
             problems.into_iter().map(|(path, message)| wire::ConfigProblem { path, message });
         Ok(wire::NodeConfigStatus { problems: problems.collect(), ..Default::default() })
+    }
+
+    /// Lets the programs of Kubernetes check their flags and documents.
+    async fn unit_problems(&self, settings: &NodeSettings) -> BTreeMap<String, String> {
+        let (paths, mut problems) = (&self.disruptions.paths, BTreeMap::new());
+        let network = self
+            .status
+            .status
+            .get(|node| Some(node.kubernetes.specs.as_ref()?.borrow().network.clone()));
+        let (Some(programs), Some(network)) = (&paths.kubernetes, network) else { return problems };
+        let host = KubernetesHost::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
+        for unit in units::of_node(self.status.role, &network) {
+            let flags =
+                &settings.kubernetes.flags.get(unit.name.as_str()).cloned().unwrap_or_default();
+            let name = &self.status.name;
+            for (flag, port) in unit.busy_ports(flags, &self.present_flags(unit.name)) {
+                problems.insert(
+                    format!("{} --{flag}", unit.name),
+                    format!(
+                        "TCP port {port} is in use; see `musterctl netstat --listening -n {name}`"
+                    ),
+                );
+            }
+            if !flags.is_empty()
+                && let Err(error) = unit.check_flags(&host, flags).await
+            {
+                problems.insert(unit.name.to_string(), error.to_string());
+            }
+            // With `criSocket` the node has no containerd of its own.
+            if self.status.status.get(|node| node.units.contains_key(&unit.name))
+                && let Err((setting, why)) = units::check_documents(
+                    &host,
+                    unit.name.as_str(),
+                    &settings.kubernetes.documents,
+                    flags,
+                )
+                .await
+            {
+                problems.insert(format!("{} {setting}", unit.name), why);
+            }
+        }
+        problems
+    }
+
+    async fn etcd_problem(&self, flags: &CommandLineFlags) -> Option<(String, String)> {
+        if flags.is_empty() || self.status.role != Role::ControlPlane {
+            return None;
+        }
+        let program =
+            self.disruptions.paths.etcd.clone().or_else(|| etcd::on_path(EtcdProgram::Etcd))?;
+        let checked =
+            etcd::extra_flags::check(&program, flags, &self.present_flags(etcd::NAME)).await;
+        Some((etcd::NAME.to_string(), checked.err()?))
+    }
+
+    /// Returns the flags that a unit may be running with. Until its restart, it has the ports of an earlier version.
+    fn present_flags(&self, unit: UnitName) -> Vec<CommandLineFlags> {
+        self.status.status.get(|node| {
+            let (agreed, started) =
+                (node.config.flags.get(unit.as_str()), node.kubernetes.started_flags.get(&unit));
+            agreed.into_iter().chain(started).cloned().collect()
+        })
     }
 }

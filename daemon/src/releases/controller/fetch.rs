@@ -62,12 +62,15 @@ pub(super) struct Fetch {
 }
 
 impl Fetch {
-    /// Like [`Self::run`], for an archive of images. Logs a new problem.
+    /// Like [`Self::run`], for an archive of images or an uploaded manifest. Logs a new problem.
     pub(super) async fn run_for_images(&mut self, node: &ReleaseController, archive: &Digest) {
         self.is_of_images = true;
         let problem = self.run(node, archive).await.err();
         if let Some(reason) = problem.as_deref().filter(|_| problem != self.problem) {
-            warn!(archive = archive.short(), reason, "cannot get an archive of images");
+            warn!(
+                archive = archive.short(),
+                reason, "cannot get an archive of images, or a manifest"
+            );
         }
         self.problem = problem;
     }

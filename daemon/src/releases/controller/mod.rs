@@ -1,5 +1,5 @@
 //! Keeps the catalogue's releases on this node's disk: fetches those that are missing, deletes the others.
-//! Archives of images are kept in the same way.
+//! Archives of images and uploaded manifests are kept in the same way.
 //! `fetch` talks to the other members, `sources` decides which one is asked for what.
 
 mod fetch;
@@ -14,6 +14,7 @@ use futures::future::OptionFuture;
 use muster_config::ClusterConfig;
 use muster_messages::node::FetchConfigReply;
 use muster_release::{Digest, TrustedKeys};
+use muster_types::ConfigVersion;
 use muster_types::error::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -24,7 +25,7 @@ use self::fetch::Fetch;
 pub use self::inputs::ReleaseController;
 use crate::health::status::NodeStatus;
 use crate::process::tick::next_tick;
-use crate::releases::trusted_keys;
+use crate::releases::{trusted_keys, uploads};
 
 /// Interval at which the catalogue is compared with the disk, unless it or the configuration changes earlier.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -47,10 +48,13 @@ impl ReleaseController {
         }
         let mut fetches = BTreeMap::<Digest, Fetch>::new();
         let mut unwanted = BTreeMap::<Digest, Instant>::new();
+        let mut uploads = (ConfigVersion::NONE, Vec::new());
         while !stop.is_cancelled() {
             self.read_keys();
             let listed = self.status.reader().get(listed);
             if let (Some(catalogue), archives) = listed.clone() {
+                self.read_uploads(&mut uploads);
+                let archives = [uploads.1.clone(), archives].concat();
                 let wanted: BTreeSet<_> = catalogue.iter().chain(&archives).copied().collect();
                 fetches.retain(|release, _| wanted.contains(release));
                 self.delete_others(&wanted, &mut unwanted).await;
@@ -97,6 +101,14 @@ impl ReleaseController {
                 Err(error) => warn!(error = chain(&error), "cannot read the releases"),
             }
             sleep(LOAD_PAUSE).await;
+        }
+    }
+
+    /// Reads the uploaded manifests that this node keeps, if the configuration has changed. A worker keeps none.
+    fn read_uploads(&self, (version, digests): &mut (ConfigVersion, Vec<Digest>)) {
+        let state = self.status.reader().group().map(|group| group.state());
+        if let Some(state) = state.filter(|state| state.config_version() != *version) {
+            (*version, *digests) = (state.config_version(), uploads::kept(&state));
         }
     }
 

@@ -15,7 +15,7 @@ use muster_release::Digest;
 use muster_state::feature_level::SUPPORTED;
 use muster_types::Role;
 use muster_types::error::chain;
-use muster_types::kubernetes::{CommandLineFlags, KUBELET, PROGRAMS, UpgradeStage};
+use muster_types::kubernetes::{KUBELET, PROGRAMS, UpgradeStage};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -228,11 +228,11 @@ pub(super) async fn check_upgrade(
     let Some(version) = &stored.manifest().kubernetes else {
         return units::check_return_to_installed(&host).await;
     };
-    for (unit, flags) in configured_units(role, spec) {
+    for unit in configured_units(role, spec) {
         let name = unit.name.as_str();
         let program = releases.program(digest, name).await.map_err(|error| chain(&error))?;
         let scratch = directory.join(CANDIDATE);
-        let checked = release::check_flags(&host, (unit, &program), flags, &scratch).await;
+        let checked = release::check_flags(&host, (unit, &program), spec, &scratch).await;
         checked.map_err(|error| refusal(&format!("{name} {version}"), &error))?;
     }
     Ok(())
@@ -248,28 +248,27 @@ pub(super) async fn check_rollback(
     let Some(previous) = PreviousPrograms::read(paths, left).await? else { return Ok(()) };
     let directory = StateDir::kubernetes_in(&paths.state_dir);
     let host = units::without_release(&KubernetesHost::inspect(installed, &directory));
-    for (unit, flags) in configured_units(role, spec) {
+    for unit in configured_units(role, spec) {
         let name = unit.name.as_str();
         let checked = if let Some(slot) = &previous.directory {
             let (program, scratch) = (slot.join(name), directory.join(CANDIDATE));
-            release::check_flags(&host, (unit, &program), flags, &scratch).await
+            release::check_flags(&host, (unit, &program), spec, &scratch).await
         } else {
-            unit.check_flags(&host, flags).await
+            release::check_installed(&host, unit, spec).await
         };
         checked.map_err(|error| refusal(&format!("the former {name}"), &error))?;
     }
     Ok(())
 }
 
-/// Returns the units whose programs are in releases and have flags of the operator, with these.
-fn configured_units(
-    role: Role,
-    spec: &NodeSpec,
-) -> Vec<(&'static UnitDefinition, &CommandLineFlags)> {
+/// Returns the units whose programs are in releases and have flags or fields of the operator.
+fn configured_units(role: Role, spec: &NodeSpec) -> Vec<&'static UnitDefinition> {
     units::of_node(role, &spec.network)
         .filter(|unit| PROGRAMS.contains(&unit.name.as_str()))
-        .filter_map(|unit| Some((unit, spec.flags.get(unit.name.as_str())?)))
-        .filter(|(_, flags)| !flags.is_empty())
+        .filter(|unit| {
+            spec.flags.get(unit.name.as_str()).is_some_and(|flags| !flags.is_empty())
+                || unit.name.as_str() == KUBELET && spec.documents.kubelet.is_some()
+        })
         .collect()
 }
 

@@ -352,7 +352,7 @@ fn flag_check(
     let spec = specs.map(|specs| Arc::clone(&specs.borrow()));
     // A plan has no id. Its release and its direction tell it from another one. Other flags need another check.
     let granted = (order.rollout != 0).then_some(order.granted_ms);
-    let flags = spec.as_ref().map(|spec| &spec.flags);
+    let flags = spec.as_ref().map(|spec| (&spec.flags, &spec.documents));
     let inputs = (granted, release.as_bytes(), order.action.is_some(), &order.also_leaves, flags);
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(inputs);
     let role = if status.group().is_some() { Role::ControlPlane } else { Role::Worker };

@@ -6,6 +6,7 @@ pub mod cordon;
 pub mod deprecations;
 pub mod drain;
 mod drain_plan;
+pub mod node_extras;
 pub mod nodes;
 pub mod rbac;
 pub mod secrets;

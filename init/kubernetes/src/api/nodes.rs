@@ -11,6 +11,7 @@ use muster_types::text::{sanitize, sanitize_within};
 use serde_json::{Value, json};
 
 use super::client::{ApiError, KubernetesApiClient, items, text};
+use super::node_extras::NodeExtras;
 use super::watch::WatchedResource;
 
 /// Path of the collection.
@@ -19,7 +20,7 @@ pub const PATH: &str = "/api/v1/nodes";
 /// Label and taint of control-plane nodes.
 pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
-/// Taint that a kubelet registers with if its Node is to get that of the control plane. A kubelet cannot register with
+/// Taint that a kubelet registers with if its Node is to get any other. A kubelet cannot register with
 /// an annotation, so Muster would take the usual taint for that of a person, and never remove it.
 pub(crate) const STARTUP_TAINT: &str = "muster.internal/registering";
 
@@ -158,6 +159,7 @@ pub struct DesiredNode {
     pub labels: BTreeMap<String, String>,
     pub is_tainted: bool,
     pub is_cordoned: bool,
+    pub extras: NodeExtras,
 }
 
 impl DesiredNode {
@@ -209,7 +211,9 @@ impl DesiredNode {
             taints.retain(|found| !is_it(found));
             taints.extend(self.is_tainted.then_some(&taint));
         }
-        if !items(&spec["taints"]).eq(taints.iter().copied()) {
+        let mut taints = taints.into_iter().cloned().collect();
+        self.extras.apply(node, &mut patch, &mut taints, &was_configured);
+        if !items(&spec["taints"]).eq(&taints) {
             patch["spec"]["taints"] = json!(taints);
         }
         if patch.is_null() {
@@ -257,7 +261,8 @@ mod tests {
     #[test]
     fn muster_undoes_what_it_has_set() {
         let labels = [("zone".to_owned(), "a".to_owned())].into();
-        let desired = DesiredNode { labels, is_tainted: true, is_cordoned: true };
+        let desired =
+            DesiredNode { labels, is_tainted: true, is_cordoned: true, ..DesiredNode::default() };
         let other = json!([{"key": "gpu", "effect": "NoSchedule"}]);
         // The patch has every field of this node, so it is the patched node.
         let node = desired

@@ -6,7 +6,7 @@ use muster_init::units::version_rules::etcd_reports_progress;
 use muster_init::units::{UnitName, etcd};
 use muster_types::ETCD_CLIENT_PORT;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::minors;
@@ -82,6 +82,18 @@ fn render(unit: &mut Renderer<'_>) {
     render_storage(unit);
     render_watch_list(unit);
     render_audit(unit);
+    render_admission(unit);
+}
+
+fn render_admission(unit: &mut Renderer<'_>) {
+    let plugins = unit.spec.documents.admission.iter().filter_map(|(name, text)| {
+        Some(json!({"name": name, "configuration": serde_json::from_str::<Value>(text).ok()?}))
+    });
+    let plugins: Vec<_> = plugins.collect();
+    if !plugins.is_empty() {
+        let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": plugins});
+        unit.file(&["admission-control-config-file"], "admission.json", config);
+    }
 }
 
 /// Allows anonymous requests for its health, as an outside balancer makes them, and no others. That needs a file which
@@ -138,7 +150,7 @@ fn render_watch_list(unit: &mut Renderer<'_>) {
     }
 }
 
-/// Records changes and reads of secrets, without their content, in at most 220 MB.
+/// Records changes and reads of secrets, without their content, unless the operator has a policy. Keeps at most 220 MB.
 fn render_audit(unit: &mut Renderer<'_>) {
     let policy = json!({
         "apiVersion": "audit.k8s.io/v1",
@@ -154,7 +166,10 @@ fn render_audit(unit: &mut Renderer<'_>) {
             {"level": "Metadata"},
         ],
     });
-    unit.file(&["audit-policy-file"], "audit-policy.json", policy);
+    match &unit.spec.documents.audit_policy {
+        Some(given) => unit.file(&["audit-policy-file"], "audit-policy.json", given),
+        None => unit.file(&["audit-policy-file"], "audit-policy.json", policy),
+    }
     unit.writable = Some(AUDIT_DIR);
     unit.flag("audit-log-path", format!("{AUDIT_DIR}/audit.log"));
     unit.flag("audit-log-maxsize", 20);

@@ -6,6 +6,7 @@ use muster_types::kubernetes::CONTAINERD;
 use serde_json::json;
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe};
+use super::drop_ins;
 use crate::host::{
     CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CONTAINERD_SOCKET, KubernetesHost, REGISTRY_CONFIG_DIR,
     RUN_DIR, USUAL_CNI_CONFIG_DIR,
@@ -23,20 +24,25 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
     render,
 };
 
-/// containerd 2 reads version 2 of the configuration too.
 fn render(unit: &mut Renderer<'_>) {
-    let KubernetesHost { state_dir, has_systemd, may_lower_oom_score, .. } = unit.host;
+    let own = own_config(unit.host, unit.spec.network.has_bridge);
+    let added = unit.host.drop_ins.iter().chain(unit.spec.documents.containerd.values());
+    unit.file(&["config"], "config.toml", drop_ins::merge(&own, added));
+}
+
+/// Returns the configuration without drop-ins. containerd 2 reads its version 2 too.
+pub(super) fn own_config(host: &KubernetesHost, has_bridge: bool) -> String {
+    let KubernetesHost { state_dir, has_systemd, may_lower_oom_score, .. } = host;
     // Other pod networks install themselves in the usual directories.
-    let (plugins, networks) =
-        match unit.host.cni_plugin_dir().filter(|_| unit.spec.network.has_bridge) {
-            Some(plugins) => (plugins.to_string_lossy(), CNI_CONFIG_DIR),
-            None => (CNI_PLUGIN_DIRS[0].into(), USUAL_CNI_CONFIG_DIR),
-        };
+    let (plugins, networks) = match host.cni_plugin_dir().filter(|_| has_bridge) {
+        Some(plugins) => (plugins.to_string_lossy(), CNI_CONFIG_DIR),
+        None => (CNI_PLUGIN_DIRS[0].into(), USUAL_CNI_CONFIG_DIR),
+    };
     // A string of JSON is one of TOML.
     let root = json!(state_dir.join(CONTAINERD).to_string_lossy());
     let plugins = json!(plugins);
     let restricts_oom_score = !may_lower_oom_score;
-    let config = format!(
+    format!(
         r#"version = 2
 root = {root}
 state = "{RUN_DIR}/containers"
@@ -44,6 +50,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 [grpc]
 address = "{CONTAINERD_SOCKET}"
 [plugins."io.containerd.grpc.v1.cri"]
+enable_cdi = true
 sandbox_image = "{SANDBOX_IMAGE}"
 restrict_oom_score_adj = {restricts_oom_score}
 [plugins."io.containerd.grpc.v1.cri".cni]
@@ -56,6 +63,5 @@ runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
 Root = "{RUN_DIR}/runc"
 SystemdCgroup = {has_systemd}"#
-    );
-    unit.file(&["config"], "config.toml", config);
+    )
 }

@@ -30,7 +30,7 @@ const EXTENDED_FLAGS: [&str; 3] =
     ["enable-admission-plugins", "feature-gates", "register-with-taints"];
 
 /// The user that owns no file.
-const UNPRIVILEGED_USER: u32 = 65_534;
+pub(super) const UNPRIVILEGED_USER: u32 = 65_534;
 
 /// A unit. Its program has its name.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use muster_init::supervisor::Privileges;
 use muster_init::units::UnitName;
 use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::definition::{CIPHER_SUITES, Renderer, StartDependency, UnitDefinition, UnitProbe};
 use crate::api::nodes::STARTUP_TAINT;
@@ -28,8 +28,9 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
 pub(super) fn needs_restart(minor: u32, started: &NodeSpec, current: &NodeSpec) -> bool {
     let gates = started.flags.get(KUBELET).and_then(|flags| flags.get("feature-gates"));
     // An operator may have turned the reload off.
+    let mut gates = gates.into_iter().chain(&started.documents.kubelet);
     let is_default =
-        gates.is_none_or(|gates| !gates.contains("ReloadKubelet") && !gates.contains("AllBeta"));
+        gates.all(|gates| !gates.contains("ReloadKubelet") && !gates.contains("AllBeta"));
     let reloads = minors::SERVER_CERTIFICATE_RELOAD.is_in(minor) && is_default;
     !reloads && started.keys.get(KubeletServer) != current.keys.get(KubeletServer)
 }
@@ -85,6 +86,9 @@ fn render(unit: &mut Renderer<'_>) {
     if unit.has(minors::FAIL_CGROUP_V1_FIELD) {
         config["failCgroupV1"] = false.into();
     }
+    if let Some(Ok(fields)) = spec.documents.kubelet.as_deref().map(serde_json::from_str) {
+        merge(&mut config, fields);
+    }
     unit.file(&["config"], "config.json", config);
     unit.kubeconfig(&["kubeconfig"], KubeletClient);
     unit.flag("hostname-override", &spec.name);
@@ -94,9 +98,34 @@ fn render(unit: &mut Renderer<'_>) {
     }
 }
 
+/// Merges mappings key by key. Any other value replaces.
+fn merge(config: &mut Value, added: Value) {
+    match added {
+        Value::Object(fields) if config.is_object() => {
+            for (name, value) in fields {
+                merge(&mut config[name], value);
+            }
+        }
+        value => *config = value,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_added_field_leaves_the_others_of_its_mapping() {
+        let mut config = json!({"kubeReserved": {"cpu": "1", "pid": "2"}, "clusterDNS": ["a"]});
+        merge(
+            &mut config,
+            json!({"kubeReserved": {"cpu": "3"}, "clusterDNS": ["b"], "maxPods": 7}),
+        );
+        assert_eq!(
+            config,
+            json!({"kubeReserved": {"cpu": "3", "pid": "2"}, "clusterDNS": ["b"], "maxPods": 7})
+        );
+    }
 
     #[test]
     fn only_a_kubelet_that_does_not_reload_its_certificate_needs_a_restart() {

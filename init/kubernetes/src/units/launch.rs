@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::definition::UnitDefinition;
+use super::document_checks::host_drop_ins;
 use super::proxy::{grant_access, has_nftables};
 use super::version::check_upgrade;
 use crate::api::KubernetesApiClient;
@@ -114,7 +115,10 @@ impl Launcher {
         }
         let is_proxy = self.unit.name.as_str() == PROXY;
         let has_nftables = is_proxy && runtime.block_on(has_nftables(&self.host));
-        let host = KubernetesHost { has_nftables, ..host };
+        let is_containerd = self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD;
+        let drop_ins =
+            if is_containerd { runtime.block_on(host_drop_ins(&host, &spec)) } else { Vec::new() };
+        let host = KubernetesHost { has_nftables, drop_ins, ..host };
         let rendered = self.unit.rendered(&host, &spec, version.minor);
         for (path, content) in &rendered.files {
             replace_if_changed(Path::new(path), content.as_bytes(), self.file_mode())?;

@@ -6,6 +6,8 @@ mod cgroup;
 mod containerd;
 mod controller_manager;
 mod definition;
+mod document_checks;
+mod drop_ins;
 mod health;
 mod kubelet;
 mod launch;
@@ -28,6 +30,7 @@ use muster_types::kubernetes::{ClusterNetwork, PROXY, is_worker_unit};
 use crate::host::KubernetesHost;
 
 pub use definition::{StartDependency, UnitDefinition};
+pub use document_checks::check_documents;
 pub use metrics::{UNITS_WITH_LOCAL_METRICS, read_metrics};
 pub use unit::SupervisedUnit;
 pub(crate) use version::skew_problems;

@@ -26,6 +26,7 @@ fn rendered_for_etcd(spec: &NodeSpec, minor: u32, etcd: &str) -> Vec<String> {
         binaries: "/opt/kubernetes".into(),
         state_dir: "/var/lib/muster/kubernetes".into(),
         cri_socket: None,
+        drop_ins: Vec::new(),
         cni_plugins: Some("/usr/lib/cni".into()),
         etcd_version: etcd.parse().ok(),
         has_systemd: true,

@@ -9,6 +9,7 @@ use muster_init::supervisor::{
 };
 use muster_init::units::ProgramVersion;
 use muster_init::units::{UnitHealth, UnitStatus};
+use muster_types::UnitDocuments;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CommandLineFlags, KUBELET};
 use muster_types::pod_network::PodNetworkSettings;
@@ -97,6 +98,12 @@ impl SupervisedUnit {
     /// Returns the settings of the pod network at its last start; `None` before the first.
     pub fn started_pod_network(&self) -> Option<PodNetworkSettings> {
         self.launcher.started.borrow().as_ref().map(|(_, spec)| spec.pod_network)
+    }
+
+    /// Returns the operator's documents of its last start; `None` before the first.
+    pub fn started_documents(&self) -> Option<UnitDocuments> {
+        let Launcher { unit, started, .. } = &*self.launcher;
+        started.borrow().as_ref().map(|(_, spec)| spec.documents.of_unit(unit.name.as_str()))
     }
 
     /// Returns the version of the program at its last start; `None` before the first.

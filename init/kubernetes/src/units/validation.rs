@@ -42,9 +42,13 @@ pub(super) async fn check_values(
 
 /// Returns the parts of an error that the usual one lacks, if they quote a value of the flags.
 fn complaints(line: &str, usual: &str, flags: &CommandLineFlags) -> Option<String> {
+    Some(new_parts(line, usual)).filter(|new| quotes_value(new, flags))
+}
+
+/// Returns the parts of an error that the usual one lacks.
+pub(super) fn new_parts(line: &str, usual: &str) -> String {
     let (all, usual) = (message(line), message(usual));
-    let new = all.split(", ").filter(|part| !usual.contains(part)).collect::<Vec<_>>().join(", ");
-    quotes_value(&new, flags).then_some(new)
+    all.split(", ").filter(|part| !usual.contains(part)).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns an error without the header and the quoting of klog, and without the brackets of a list.

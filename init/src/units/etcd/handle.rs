@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use muster_types::kubernetes::CommandLineFlags;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::client::EtcdTlsError;
@@ -33,6 +34,8 @@ pub struct EtcdUnit {
     pub(super) status: watch::Receiver<EtcdStatus>,
     pub(super) peers: PeerRelay,
     pub(super) other_voters: watch::Sender<Vec<SocketAddr>>,
+    pub(super) extra_flags: watch::Sender<CommandLineFlags>,
+    pub(super) started_flags: watch::Receiver<Option<CommandLineFlags>>,
     pub(super) log: ProcessLog,
 }
 
@@ -52,6 +55,16 @@ impl EtcdUnit {
     /// Sets the peer addresses of the other voters, with which etcd compares its data at its start.
     pub fn set_other_voters(&self, peers: Vec<SocketAddr>) {
         self.other_voters.send_replace(peers);
+    }
+
+    /// Sets the operator's flags for the next start. Restarts nothing.
+    pub fn set_extra_flags(&self, flags: CommandLineFlags) {
+        self.extra_flags.send_replace(flags);
+    }
+
+    /// Returns the operator's flags of the last start; `None` before the first.
+    pub fn started_flags(&self) -> Option<CommandLineFlags> {
+        self.started_flags.borrow().clone()
     }
 
     /// Returns the checks that connections to other members wait for.

@@ -6,6 +6,7 @@ pub mod client;
 mod corruption_checks;
 pub mod credentials;
 pub mod dir;
+pub mod extra_flags;
 mod handle;
 mod log_errors;
 mod peer_relay;

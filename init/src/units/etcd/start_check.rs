@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_types::error::chain;
+use muster_types::kubernetes::CommandLineFlags;
 use tokio::sync::watch;
 
 use super::binary::{EtcdProgram, InstalledEtcdProgram, locate_blocking};
@@ -105,7 +106,7 @@ pub(super) fn start_check(
     command: impl Fn(InstalledEtcdProgram) -> CommandSpec + Send + Sync + 'static,
     shared: StartContext,
 ) -> StartCheck {
-    let StartContext { started, other_voters, log } = shared;
+    let StartContext { started, other_voters, extra_flags, started_flags, log } = shared;
     Arc::new(move |next: &mut CommandSpec| {
         let binary = locate_blocking(EtcdProgram::Etcd, Some(&spec.binary.path))
             .map_err(|error| StartRefusal::NotYet(chain(&error)))?;
@@ -124,6 +125,10 @@ pub(super) fn start_check(
             tracing::info!("another member is off, so etcd compares its data only later");
             corruption_checks::skip_initial(next);
         }
+        // Of two values for a flag, etcd takes the last.
+        let flags = extra_flags.borrow().clone();
+        next.arguments.extend(flags.iter().map(|(name, value)| format!("--{name}={value}").into()));
+        started_flags.send_replace(Some(flags));
         started.send_replace(Some(version));
         Ok(())
     })
@@ -136,6 +141,9 @@ pub(super) struct StartContext {
     pub(super) started: watch::Sender<Option<ProgramVersion>>,
     /// Peer addresses of the other voters.
     pub(super) other_voters: watch::Receiver<Vec<SocketAddr>>,
+    /// The operator's flags for the next start, and those of the last one.
+    pub(super) extra_flags: watch::Receiver<CommandLineFlags>,
+    pub(super) started_flags: watch::Sender<Option<CommandLineFlags>>,
     pub(super) log: ProcessLog,
 }
 

@@ -58,6 +58,8 @@ impl EtcdUnit {
         let (supervisor, process) = Supervisor::new("etcd", policy, log.clone());
         let (peers, relay) = PeerRelay::open()?;
         let other_voters = watch::Sender::default();
+        let (extra_flags, (flags_sender, started_flags)) =
+            (watch::Sender::default(), watch::channel(None));
         let task = EtcdUnitTask {
             process_status: supervisor.status(),
             dir,
@@ -67,6 +69,8 @@ impl EtcdUnit {
             starts: StartContext {
                 started: watch::Sender::new(None),
                 other_voters: other_voters.subscribe(),
+                extra_flags: extra_flags.subscribe(),
+                started_flags: flags_sender,
                 log: log.clone(),
             },
             spec: None,
@@ -79,7 +83,7 @@ impl EtcdUnit {
             inbox,
             publish,
         };
-        Ok((Self { requests, status, peers, other_voters, log }, task))
+        Ok((Self { requests, status, peers, other_voters, extra_flags, started_flags, log }, task))
     }
 }
 

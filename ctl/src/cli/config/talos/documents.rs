@@ -180,6 +180,15 @@ impl Conversion<'_> {
                 add(&mut file, "path", self.constant(&path.into()));
                 self.put_item("machine.files", file);
             }
+            "KubeletConfig" => self.relocate("config", "machine.kubelet.extraConfig"),
+            "KubeAuditPolicyConfig" => {
+                self.relocate("configuration", "cluster.apiServer.auditPolicy");
+            }
+            "KubeAdmissionControlConfig" => {
+                let plugin = self.mapping(&[("name", "name"), ("configuration", "configuration")]);
+                self.put_item("cluster.apiServer.admissionControl", plugin);
+            }
+            "CRICustomizationConfig" => self.drop_in(),
             "UnattendedInstallConfig" => self.disk(),
             "KubeProxyConfig" => self.switch("cluster.proxy.disabled"),
             "KubeCoreDNSConfig" => self.switch("cluster.coreDNS.disabled"),
@@ -196,6 +205,21 @@ impl Conversion<'_> {
 
     fn put(&mut self, path: &str, value: Option<SourceNode>) {
         self.patches.extend(value.map(|value| path.rsplit('.').fold(value, below)));
+    }
+
+    fn relocate(&mut self, from: &str, to: &str) {
+        let value = self.left.take(from);
+        self.put(to, value);
+    }
+
+    fn drop_in(&mut self) {
+        let name = name_of(&self.left).unwrap_or_default().to_owned();
+        let content = if is_deletion(&self.left) {
+            Some(self.mapping(&[(DIRECTIVE, DIRECTIVE)]))
+        } else {
+            self.left.take("content")
+        };
+        self.put("machine.containerd.dropIns", content.map(|content| below(content, &name)));
     }
 
     /// Adds an item to a list, or deletes it if the document says so.

@@ -18,13 +18,14 @@ const REPLACED: [&str; 2] = ["podSubnets", "serviceSubnets"];
 
 /// Lists, and the keys by which an item of a patch changes an existing one. Talos has the first two; in the others
 /// Muster allows no duplicates.
-const IDENTITIES: [(&str, &[&str]); 6] = [
+const IDENTITIES: [(&str, &[&str]); 7] = [
     ("interfaces", &["interface", "deviceSelector"]),
     ("vlans", &["vlanId"]),
     ("files", &["path"]),
     ("manifestFiles", &["path"]),
     ("inlineManifests", &["name"]),
     ("modules", &["name"]),
+    ("admissionControl", &["name"]),
 ];
 
 /// Returns the keys that identify an item of the list with this key.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::documents::{NO_SHARED_ADDRESS, add};
 use super::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
+use super::merge::merge;
 
 /// Values by their path in a document of Muster.
 pub(crate) type Fields = BTreeMap<String, Value>;
@@ -37,6 +38,11 @@ const RENAMED_IN_NODE_FILE: [&str; 4] = [
 
 /// Directories whose files only the services of Talos read.
 const TALOS_DIRECTORIES: [&str; 2] = ["/etc/cri/", "/var/cri/"];
+
+/// Directory of the drop-ins of containerd.
+const DROP_IN_DIRECTORY: &str = "/etc/cri/conf.d/";
+
+const AUDIT_POLICY: &str = "cluster.apiServer.auditPolicy";
 
 const DISK_SELECTOR: &str = "machine.install.diskSelector";
 
@@ -83,6 +89,14 @@ pub(crate) fn reduce(root: &mut SourceNode, findings: &mut Vec<Finding>) {
     if image.is_some_and(|image| image.contains("installer")) {
         not_needed(root, "machine.install.image", "it installs Talos");
     }
+    for field in ["apiVersion", "kind", "serverTLSBootstrap", "rotateCertificates"] {
+        not_needed(
+            root,
+            &format!("machine.kubelet.extraConfig.{field}"),
+            "Muster sets it, and renews the certificates",
+        );
+    }
+    move_drop_ins(root);
     if root.at("debug").is_some_and(|debug| debug.json() == false) {
         not_needed(root, "debug", "it is off");
     }
@@ -100,6 +114,32 @@ pub(crate) fn reduce(root: &mut SourceNode, findings: &mut Vec<Finding>) {
     }
     items_at(root, "machine.network.interfaces").into_iter().flatten().for_each(adapt_link);
     retain_known(root, "", findings);
+}
+
+/// Turns the files that Talos merges into containerd's configuration into drop-ins.
+fn move_drop_ins(root: &mut SourceNode) {
+    let mut moved = Vec::new();
+    if let Some(files) = items_at(root, "machine.files") {
+        files.retain(|file| {
+            let name = file.at("path").and_then(|path| {
+                path.text()?.strip_prefix(DROP_IN_DIRECTORY)?.strip_suffix(".part")
+            });
+            let found = name.zip(file.at("content")).filter(|_| file.at("op").is_some());
+            moved.extend(found.map(|(name, content)| (name.to_owned(), content.clone())));
+            found.is_none()
+        });
+    }
+    for (name, content) in moved {
+        let place = content.place.clone();
+        let patch =
+            ["machine", "containerd", "dropIns", &name].iter().rev().fold(content, |node, key| {
+                SourceNode {
+                    place: place.clone(),
+                    value: SourceValue::Map(vec![((*key).to_owned(), node)]),
+                }
+            });
+        merge(root, patch, &mut Vec::new());
+    }
 }
 
 pub(crate) fn items_at<'a>(
@@ -208,6 +248,7 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
             return;
         }
         Some(why) => why,
+        None if key == "extraManifests" => "Muster downloads none; use `musterctl config upload`",
         None if key == "image" => "Muster runs installed programs; see --kubernetes",
         None => "Muster has no such setting",
     };
@@ -218,6 +259,10 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
 fn collect(node: &SourceNode, path: &str, fields: &mut Fields, findings: &mut Vec<Finding>) {
     match &node.value {
         _ if node.is_empty() => {}
+        // With a rule less, it would record other requests.
+        _ if path == AUDIT_POLICY => {
+            findings.push(Finding::of(&node.place, set(fields, path, node.json())));
+        }
         SourceValue::Map(pairs) if is_field(path) && !is_selector(path) => {
             for (key, child) in pairs {
                 let result = match child.json() {
@@ -260,7 +305,7 @@ fn check(path: &str, value: &Value) -> Result<(), String> {
     let text = nest(Value::Null, &[(path.to_owned(), value.clone())].into()).to_string();
     if text.len() > MAX_BYTES {
         return Err(format!(
-            "it has over {MAX_BYTES} bytes; for a manifest use cluster.manifestFiles"
+            "it has over {MAX_BYTES} bytes; for a manifest use `musterctl config upload`"
         ));
     }
     match ClusterConfig::parse(&[("a".to_owned(), text)].into()) {
@@ -294,6 +339,51 @@ fn read_booleans(value: &mut Value) {
 mod tests {
     use super::*;
     use crate::cli::config::talos::layer::{Layer, apply_layers};
+
+    #[test]
+    fn the_settings_of_the_components_are_converted_from_both_forms() {
+        let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]});
+        let security = json!({
+            "apiVersion": "pod-security.admission.config.k8s.io/v1alpha1", "kind": "PodSecurityConfiguration",
+            "defaults": {"enforce": "baseline"}, "exemptions": {"namespaces": ["kube-system"], "usernames": []},
+        });
+        let kubelet = "{serverTLSBootstrap: true, maxPods: 7, memoryThrottlingFactor: 0.8}";
+        let etcd = "etcd: {extraArgs: {election-timeout: '5000'}}";
+        let single = format!(
+            "machine: {{kubelet: {{extraConfig: {kubelet}}}, nodeTaints: {{a: 'b:NoSchedule'}}, nodeAnnotations: {{c: d}},
+  files: [{{op: create, path: /etc/cri/conf.d/20-own.part, content: 'a = 1'}}]}}
+cluster: {{{etcd}, apiServer: {{auditPolicy: {policy}, admissionControl: [{{name: PodSecurity, configuration: {security}}}]}}}}"
+        );
+        let separate = [
+            format!("cluster: {{{etcd}}}"),
+            format!("{{kind: KubeletConfig, config: {kubelet}}}"),
+            "{kind: KubeNodeConfig, taints: {a: 'b:NoSchedule'}, annotations: {c: d}}".to_owned(),
+            "{kind: CRICustomizationConfig, name: 20-own, content: 'a = 1'}".to_owned(),
+            format!("{{kind: KubeAuditPolicyConfig, configuration: {policy}}}"),
+            format!(
+                "{{kind: KubeAdmissionControlConfig, name: PodSecurity, configuration: {security}}}"
+            ),
+        ];
+        let expected = json!({
+            "machine": {
+                "kubelet": {"extraConfig": {"maxPods": 7, "memoryThrottlingFactor": 0.8}},
+                "containerd": {"dropIns": {"20-own": "a = 1"}},
+                "nodeTaints": {"a": "b:NoSchedule"},
+                "nodeAnnotations": {"c": "d"},
+            },
+            "cluster": {
+                "etcd": {"extraArgs": {"election-timeout": "5000"}},
+                "apiServer": {"auditPolicy": policy, "admissionControl": [{"name": "PodSecurity", "configuration": security}]},
+            },
+        });
+        for text in [single, separate.join("\n---\n")] {
+            let mut root = SourceNode::new(&muster_config::SourcePlace::default(), &json!({}));
+            let mut findings = Vec::new();
+            apply_layers(&mut root, &[&Layer::parse("f", &text).unwrap()], &mut findings);
+            assert_eq!(nest(Value::Null, &convert(root, &mut findings)), expected);
+            assert!(!findings.iter().any(Finding::is_loss), "{findings:?}");
+        }
+    }
 
     /// The bug: Muster would have erased `/dev/sda`, which Talos leaves alone.
     #[test]
