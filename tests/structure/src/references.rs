@@ -130,6 +130,10 @@ impl SourceTree {
                 return ENDINGS.iter().any(|ending| fixed.ends_with(ending) && fixed != *ending)
                     && !self.tails.contains(fixed);
             };
+            // A configuration file on a node, such as containerd's.
+            if top.is_empty() && fixed.rsplit('.').next() == Some("toml") {
+                return false;
+            }
             if self.paths.contains(top) {
                 return !self.paths.contains(fixed);
             }

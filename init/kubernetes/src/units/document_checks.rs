@@ -7,6 +7,7 @@ use std::process::Output;
 
 use muster_init::supervisor::Privileges;
 use muster_types::UnitDocuments;
+use muster_types::error::chain;
 use muster_types::kubernetes::{CONTAINERD, CommandLineFlags, KUBELET};
 use muster_types::text::sanitize;
 use serde_json::{Value, json};
@@ -155,7 +156,9 @@ fn read_host_drop_ins(documents: &UnitDocuments) -> Vec<(String, String)> {
         entries.filter(|path| !documents.ignores_host_drop_ins && is_drop_in(path)).collect();
     paths.sort();
     let read = paths.into_iter().filter_map(|path| {
-        let unreadable = |error: &io::Error| warn!(path = %path.display(), %error, "cannot read a drop-in of containerd");
+        let unreadable = |error: &io::Error| {
+            warn!(path = %path.display(), error = chain(error), "cannot read a drop-in");
+        };
         Some((path.display().to_string(), fs::read_to_string(&path).inspect_err(unreadable).ok()?))
     });
     read.collect()
