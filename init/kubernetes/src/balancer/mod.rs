@@ -1,6 +1,7 @@
 //! The API endpoint of a node: a TCP balancer on loopback over the API servers that are ready. It passes TLS
 //! through.
 
+mod planned_stop;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -8,19 +9,24 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::io::copy_bidirectional;
+use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, sleep_until, timeout};
 use tracing::info;
 
+use self::planned_stop::{PlannedStops, offers_http2};
+pub(crate) use self::planned_stop::{SHUTDOWN_DELAY, SHUTDOWN_DELAY_FLAG};
 use self::servers::{ProbeSchedule, ServerHealth, Servers};
-use crate::api::KubernetesApiClient;
+use crate::api::{ApiError, KubernetesApiClient};
 use crate::host::failed;
 use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
 
@@ -47,6 +53,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Most connections. Each has two descriptors and 16 KiB of buffers.
 const MAX_CONNECTIONS: usize = 8192;
 
+/// Bytes of a client that are relayed at a time.
+const BUFFER: usize = 8 << 10;
+
 /// Connections that the kernel queues.
 const BACKLOG: u32 = 4096;
 
@@ -58,6 +67,7 @@ pub struct ApiServerBalancer {
     tls: Option<(&'static str, KeyFile)>,
     servers: watch::Sender<Servers>,
     schedule: watch::Sender<ProbeSchedule>,
+    stops: watch::Sender<PlannedStops>,
     connections: Arc<ConnectionCounters>,
 }
 
@@ -87,6 +97,7 @@ impl ApiServerBalancer {
             tls,
             servers: watch::Sender::default(),
             schedule: watch::Sender::default(),
+            stops: watch::Sender::default(),
             connections: Arc::default(),
         }
     }
@@ -122,6 +133,27 @@ impl ApiServerBalancer {
         });
     }
 
+    /// Notes that this node's API server has just got its signal to stop.
+    pub(crate) fn on_own_server_stop(&self) {
+        let (own, now) =
+            (SocketAddr::new(self.specs.borrow().address, API_SERVER_PORT), Instant::now());
+        self.servers.send_if_modified(|all| all.demote(&own, ServerHealth::Suspect));
+        self.record_stop(own, now..now);
+    }
+
+    /// An operator's own delay is not followed.
+    fn record_stop(&self, server: SocketAddr, signalled: Range<Instant>) {
+        let has_own_delay = self
+            .specs
+            .borrow()
+            .flags
+            .get(API_SERVER)
+            .is_some_and(|flags| flags.contains_key(SHUTDOWN_DELAY_FLAG));
+        if !has_own_delay {
+            self.stops.send_modify(|stops| stops.record(server, signalled));
+        }
+    }
+
     /// Uses exactly these servers, and probes them until the future is dropped.
     pub async fn probe(&self, addresses: &BTreeSet<SocketAddr>) {
         self.servers.send_modify(|servers| {
@@ -144,6 +176,8 @@ impl ApiServerBalancer {
         }
         let mut client = KubernetesApiClient::new(&self.specs, address, self.tls);
         let mut last_ready = None;
+        // Start of the previous probe, if that has passed.
+        let mut passed = None;
         loop {
             let begun = Instant::now();
             self.schedule.send_if_modified(|schedule| schedule.requested.remove(&address));
@@ -158,8 +192,17 @@ impl ApiServerBalancer {
             } else {
                 ServerHealth::after_failure(last_ready, now)
             };
+            let is_refused = matches!(error, Some(ApiError::Refused { .. }));
             if self.set_health(address, health) {
                 info!(%address, ?health, error = error.map(|error| error.to_string()), "health of an API server changed");
+            }
+            let before = std::mem::replace(&mut passed, health.is_ready().then_some(begun));
+            if health.is_ready() {
+                self.stops.send_modify(|stops| stops.on_ready(&address, begun));
+            } else if let Some(before) = before.filter(|_| is_refused)
+                && client.probe("/readyz?exclude=shutdown", PROBE_INTERVAL).await.is_ok()
+            {
+                self.record_stop(address, before..now.into());
             }
             let is_starting = last_ready.is_none() && address.ip() == self.specs.borrow().address;
             tokio::select! {
@@ -262,10 +305,43 @@ impl ApiServerBalancer {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         let mut servers = self.servers.subscribe();
+        let ((from_client, mut to_client), (mut from_server, to_server)) =
+            (client.split(), server.split());
+        let replies = async {
+            copy(&mut from_server, &mut to_client).await?;
+            to_client.shutdown().await
+        };
+        let both = async {
+            tokio::try_join!(self.relay_requests(from_client, to_server, address), replies)
+        };
         tokio::select! {
-            copied = copy_bidirectional(&mut client, &mut server) => copied.map(drop),
+            copied = both => copied.map(drop),
             _ = servers.wait_for(|servers| servers.must_close(&address)) => Ok(()),
         }
+    }
+
+    /// Copies what the client sends, with the pause of a [`planned_stop`].
+    async fn relay_requests(
+        &self,
+        mut client: ReadHalf<'_>,
+        mut server: WriteHalf<'_>,
+        address: SocketAddr,
+    ) -> io::Result<()> {
+        let mut buffer = vec![0; BUFFER];
+        let mut length = client.read(&mut buffer).await?;
+        let is_http2 = offers_http2(&buffer[..length]);
+        while length > 0 {
+            if let Some(end) = self.pause_end(address).filter(|_| is_http2) {
+                sleep_until(end).await;
+            }
+            server.write_all(&buffer[..length]).await?;
+            length = client.read(&mut buffer).await?;
+        }
+        server.shutdown().await
+    }
+
+    fn pause_end(&self, server: SocketAddr) -> Option<Instant> {
+        self.stops.borrow().pause_end(&server, Instant::now())
     }
 
     /// Starts again when the health of a server changes, so that silent ones do not delay one that has returned.
@@ -284,7 +360,7 @@ impl ApiServerBalancer {
         loop {
             let own = self.specs.borrow().address;
             let candidates = self.servers.borrow().candidates(own, rand::random::<u16>().into());
-            for address in candidates {
+            for address in candidates.into_iter().filter(|one| self.pause_end(*one).is_none()) {
                 if self.is_stale(address) {
                     // The probe's result changes its health, and `connect` starts again.
                     self.request_probe(address);

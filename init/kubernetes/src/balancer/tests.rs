@@ -47,6 +47,33 @@ async fn a_connection_waits_for_a_server_and_ends_only_with_its_own() {
     assert!(second.read_u8().await.is_err(), "its server was removed");
 }
 
+/// The bug: a write that reached a stopping server between the end of its delay and its GOAWAY got a 503.
+#[tokio::test]
+async fn a_stopping_server_gets_nothing_of_http2_around_the_end_of_its_delay() {
+    let (_sender, specs) = watch::channel(Arc::new(NodeSpec::example()));
+    let balancer = ApiServerBalancer::new(&specs);
+    let ((endpoint, listener), (address, server)) = (listen().await, listen().await);
+    let _task = JoinSet::from_iter([balancer.clone().serve(listener)]);
+    balancer.servers.send_replace(Servers([(address, Ready)].into()));
+    let connect = async |protocol| {
+        let mut hello = planned_stop::tests::client_hello(&[protocol]);
+        let mut client = TcpStream::connect(endpoint).await.unwrap();
+        client.write_all(&hello).await.unwrap();
+        let mut accepted = server.accept().await.unwrap().0;
+        accepted.read_exact(&mut hello).await.unwrap();
+        (client, accepted)
+    };
+    let (mut new, mut at_new) = connect("h2").await;
+    let (mut old, mut at_old) = connect("http/1.1").await;
+    let now = Instant::now();
+    balancer.record_stop(address, now - SHUTDOWN_DELAY..now + Duration::from_hours(1));
+
+    new.write_u8(1).await.unwrap();
+    assert!(passes(&mut old, &mut at_old).await, "HTTP/1 is paused");
+    assert!(passes(&mut at_new, &mut new).await, "a GOAWAY is paused");
+    assert!(timeout(RETRY_DELAY, at_new.read_u8()).await.is_err(), "the request has arrived");
+}
+
 /// The status code with which a server answers. Without one it drops the requests.
 type StatusCode = watch::Sender<Option<u16>>;
 

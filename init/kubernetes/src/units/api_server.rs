@@ -9,6 +9,7 @@ use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
 use serde_json::{Value, json};
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
+use crate::balancer::{SHUTDOWN_DELAY, SHUTDOWN_DELAY_FLAG};
 use crate::minors;
 use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
@@ -71,7 +72,7 @@ fn render(unit: &mut Renderer<'_>) {
     unit.flag("requestheader-extra-headers-prefix", "X-Remote-Extra-");
 
     // After SIGTERM it fails `/readyz` and still serves, until every balancer has noticed.
-    unit.flag("shutdown-delay-duration", "3s");
+    unit.flag(SHUTDOWN_DELAY_FLAG, format!("{}s", SHUTDOWN_DELAY.as_secs()));
     // Without one of these, open watches delay its exit by a minute. The second refuses the next request of each open
     // connection, and client-go then waits for 5 s.
     if unit.has(minors::WATCH_TERMINATION) {

@@ -47,7 +47,7 @@ pub(super) struct Launcher {
     pub(super) unit: &'static UnitDefinition,
     pub(super) host: KubernetesHost,
     pub(super) specs: SpecReceiver,
-    balancer: ApiServerBalancer,
+    pub(super) balancer: ApiServerBalancer,
     /// The inputs of the last start.
     pub(super) started: watch::Sender<Option<(ProgramVersion, Arc<NodeSpec>)>>,
     /// Time of the last start: after the exit of the former process, and before the present one ran.

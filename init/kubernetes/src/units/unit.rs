@@ -11,7 +11,7 @@ use muster_init::units::ProgramVersion;
 use muster_init::units::{UnitHealth, UnitStatus};
 use muster_types::UnitDocuments;
 use muster_types::error::chain;
-use muster_types::kubernetes::{CommandLineFlags, KUBELET};
+use muster_types::kubernetes::{API_SERVER, CommandLineFlags, KUBELET};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::text::sanitize;
 use rustls_pki_types::CertificateDer;
@@ -143,6 +143,11 @@ impl SupervisedUnit {
         loop {
             let process = processes.borrow_and_update().clone();
             self.status.send_replace(status_of(&process));
+            if process.phase == ProcessPhase::Stopping
+                && self.launcher.unit.name.as_str() == API_SERVER
+            {
+                self.launcher.balancer.on_own_server_stop();
+            }
             tokio::select! {
                 changed = processes.wait_for(|next| *next != process) => if changed.is_err() { return },
                 () = self.probe(nodes, process.pid.unwrap_or_default()), if process.phase == ProcessPhase::Running => return,
