@@ -15,6 +15,7 @@ pub mod documented_steps;
 mod etcd_alarm;
 pub mod exclusive;
 pub mod first_seconds;
+pub mod floating;
 pub mod lab;
 pub mod loopback;
 pub mod machines;

@@ -92,7 +92,10 @@ pub fn ineffective(
     );
     let of_host = settings.host.beyond_checks().into_iter().filter(|_| !is_muster_os());
     let of_host = of_host.map(|path| {
-        (path, "has no effect: it is managed by the host, which is not Muster OS".to_owned())
+        let has_vip =
+            path.ends_with(".interfaces") && !settings.kubernetes.api_access.floating.is_empty();
+        let except = if has_vip { ", except for its vip" } else { "" };
+        (path, format!("has no effect{except}: it is managed by the host, which is not Muster OS"))
     });
     let reasons = reasons.chain(shutdown_without_logind(settings).filter(|_| has_kubernetes));
     reasons.chain(settings.telemetry.ineffective()).chain(files).chain(of_host).collect()

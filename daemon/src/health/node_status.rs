@@ -129,6 +129,7 @@ impl NodeStatusProvider {
             telemetry,
             ..
         } = inputs.node;
+        config.problems.extend(kubernetes.floating_problems());
         config.problems.extend(kubernetes.manifests);
         let has_old_network =
             kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);

@@ -4,6 +4,7 @@
 mod api_server_restart;
 mod corrupt_etcd;
 pub(crate) mod dns_loops;
+pub(crate) mod floating;
 mod images;
 mod kubelet_restart;
 pub mod manifest_files;
@@ -49,6 +50,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
+use self::floating::FloatingAddressController;
 use self::images::ImageImporter;
 use self::pod_network::PodNetworkController;
 use self::saved_spec::SavedSpec;
@@ -348,7 +350,17 @@ impl KubernetesController {
             if let Some(group) =
                 self.status.reader().group().filter(|_| name.as_str() == API_SERVER)
             {
-                controllers.spawn("etcd-alarms", corrupt_etcd::run(group, sender));
+                controllers.spawn("etcd-alarms", corrupt_etcd::run(group.clone(), sender));
+                let floating = FloatingAddressController {
+                    name: self.node_calls.status.name.clone(),
+                    group,
+                    host: shared.host.clone(),
+                    config: self.config.clone(),
+                    server: unit.status(),
+                    status: self.status.clone(),
+                };
+                // A stop waits for its handover.
+                supervisors.spawn("floating-addresses", floating.run(stop.clone()));
             }
             let controller = UnitController {
                 definition,

@@ -278,7 +278,9 @@ impl SpecSource {
             .borrow_and_update()
             .clone()
             .ok_or("the cluster's configuration is not known yet")?;
-        let settings = agreed::of_files(&current.files)?.settings(&self.node.name, self.node.role);
+        let config = agreed::of_files(&current.files)?;
+        let mut settings = config.settings(&self.node.name, self.node.role);
+        settings.kubernetes.cert_sans = config.cert_sans();
         Ok(self.settings.insert(settings.kubernetes).clone())
     }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::acknowledgements::ClockReading;
 use super::error::LocalRaftError;
+use super::lease_table::LeaseTable;
 use super::quorum_watch::WatchChannels;
 use super::read_batch::ReadBatch;
 use super::types::{LocalRaftMetrics, Raft};
@@ -53,6 +54,8 @@ pub struct RaftGroup {
     pub(super) appends: Arc<RwLock<()>>,
     /// Confirmations of the read index, on the leader.
     pub(super) reads: Arc<ReadBatch<Result<u64, LocalRaftError>>>,
+    /// This voter's shares of the leases of floating addresses.
+    pub(super) leases: watch::Sender<LeaseTable>,
     index_at_start: LogIndex,
 }
 
@@ -85,6 +88,7 @@ impl RaftGroup {
             membership_lock: Arc::default(),
             appends: Arc::default(),
             reads: Arc::new(ReadBatch::new()),
+            leases: watch::Sender::new(LeaseTable::new(Instant::now())),
             index_at_start: LogIndex::default(),
         }
     }

@@ -13,9 +13,9 @@ use muster_messages::hello::{
 use muster_messages::node::{
     CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, DescribeReleaseRequest,
     DisruptRequest, FetchAuditRequest, FetchConfigRequest, FetchReleaseChunkRequest,
-    ForwardRequest, HistoryMark, JoinKubernetesRequest, ProposeRequest, RaftMessage,
-    ReadIndexRequest, RecordEventRequest, ReportRequest, RequestSlotRequest, SnapshotChunk,
-    WatchRequest,
+    ForwardRequest, HistoryMark, JoinKubernetesRequest, LeaseAddressRequest, ProposeRequest,
+    RaftMessage, ReadIndexRequest, RecordEventRequest, ReportRequest, RequestSlotRequest,
+    SnapshotChunk, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -42,6 +42,7 @@ const NODE: &[(&str, bool)] = &[
     ("Propose", false),
     ("ReadIndex", false),
     ("CheckQuorum", false),
+    ("LeaseAddress", false),
     ("Report", true),
     ("Watch", true),
     ("Forward", false),
@@ -112,6 +113,9 @@ macro_rules! call_node {
             "ReadIndex" => client.read_index(within(LIMIT, ReadIndexRequest {})).await.map(drop),
             "CheckQuorum" => {
                 client.check_quorum(within(LIMIT, CheckQuorumRequest {})).await.map(drop)
+            }
+            "LeaseAddress" => {
+                client.lease_address(within(LIMIT, LeaseAddressRequest::default())).await.map(drop)
             }
             "Report" => client.report(within(LIMIT, ReportRequest::default())).await.map(drop),
             "Watch" => client.watch(within(LIMIT, WatchRequest::default())).await.map(drop),

@@ -6,6 +6,7 @@
 pub mod api;
 pub mod balancer;
 pub mod dns;
+pub mod floating;
 pub mod host;
 mod images;
 mod kernel_features;

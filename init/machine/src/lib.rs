@@ -23,8 +23,10 @@ use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest, MachineUsage};
 use procfs::{Current as _, CurrentSI as _, KernelStats, LoadAverage, ProcError};
 
-pub use network::{AddressDetails, address_details, interfaces};
-pub use sockets::port_holder;
+pub use network::{
+    AddressDetails, FLOATING_LIFETIME, address_details, interfaces, is_floating, link_addresses,
+};
+pub use sockets::{has_connections, port_holder};
 
 /// Entries of a reply. It stays below the size limit of a message.
 const MAX_ENTRIES: usize = 10_000;

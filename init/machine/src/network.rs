@@ -34,6 +34,33 @@ pub struct AddressDetails {
     pub flags: u8,
     /// Time of its assignment, in hundredths of a second since the boot. It wraps after 497 days.
     pub created: u32,
+    /// It has the form of Muster's floating addresses.
+    pub is_floating: bool,
+}
+
+/// Seconds for which the kernel keeps a floating address that is not renewed: the least that it allows.
+pub const FLOATING_LIFETIME: u32 = 1;
+
+/// Returns true if this machine has the address as a floating one of Muster.
+pub fn is_floating(address: IpAddr) -> bool {
+    address_details().is_ok_and(|all| all.get(&address).is_some_and(|one| one.is_floating))
+}
+
+/// Returns the addresses that are not floating, each with its prefix length and the index of its link.
+pub fn link_addresses() -> io::Result<Vec<(IpAddr, u8, u32)>> {
+    let parts =
+        |one: &AddressMessage| Some((own_address(one)?, one.header.prefix_len, one.header.index));
+    Ok(addresses()?.iter().filter(|one| !has_floating_form(one)).filter_map(parts).collect())
+}
+
+/// Returns true for a single deprecated address that is about to expire. So no reader needs the configuration.
+fn has_floating_form(message: &AddressMessage) -> bool {
+    let bits = if message.header.family == AddressFamily::Inet { 32 } else { 128 };
+    message.header.prefix_len == bits
+        && message.attributes.iter().any(|attribute| {
+            matches!(attribute, AddressAttribute::CacheInfo(times)
+                if times.ifa_preferred == 0 && times.ifa_valid <= FLOATING_LIFETIME)
+        })
 }
 
 /// Returns the details of all addresses.
@@ -44,7 +71,8 @@ pub fn address_details() -> io::Result<HashMap<IpAddr, AddressDetails>> {
             _ => None,
         });
         let flags = message.header.flags.bits();
-        Some((own_address(message)?, AddressDetails { flags, created: created.unwrap_or(0) }))
+        let (created, is_floating) = (created.unwrap_or(0), has_floating_form(message));
+        Some((own_address(message)?, AddressDetails { flags, created, is_floating }))
     };
     Ok(addresses()?.iter().filter_map(details).collect())
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use muster_messages::operator::Socket;
 use muster_messages::operator::socket::Protocol;
 use procfs::ProcResult;
-use procfs::net::{TcpNetEntry, UdpNetEntry, tcp, tcp6, udp, udp6};
+use procfs::net::{TcpNetEntry, TcpState, UdpNetEntry, tcp, tcp6, udp, udp6};
 use procfs::process::{FDTarget, all_processes};
 
 /// Lists all sockets: TCP first, then UDP.
@@ -28,6 +28,16 @@ pub(crate) fn list() -> ProcResult<Vec<Socket>> {
         socket(Protocol::Udp, addresses, queues, &state, owners.get(&entry.inode))
     };
     Ok(tcp.map(of_tcp).chain(udp.map(of_udp)).collect())
+}
+
+/// Returns true if a TCP connection to this local address is open or being opened, or if that is unknown.
+pub fn has_connections(local: SocketAddr) -> bool {
+    let is_open = |entry: TcpNetEntry| {
+        matches!(entry.state, TcpState::Established | TcpState::SynRecv | TcpState::NewSynRecv)
+            && entry.local_address.port() == local.port()
+            && entry.local_address.ip().to_canonical() == local.ip()
+    };
+    tcp().ok().is_none_or(|all| all.into_iter().chain(tcp6().unwrap_or_default()).any(is_open))
 }
 
 /// Describes the socket that keeps `address` from being bound: its process, state and peer.

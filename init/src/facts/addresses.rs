@@ -50,7 +50,7 @@ pub enum AddressKind {
 #[error("cannot list the addresses of this machine")]
 pub struct AddressesError(#[source] io::Error);
 
-/// All assigned addresses, sorted and without duplicates.
+/// All assigned addresses, sorted and without duplicates. The floating ones of Muster are not the machine's.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
     let listed = if_addrs::get_if_addrs().map_err(AddressesError)?;
     // A member keeps its address without them.
@@ -136,6 +136,7 @@ fn classify(
     let listed: Vec<_> = listed
         .filter(|(_, own)| {
             !flags.any(own.address, AddressFlags::TENTATIVE | AddressFlags::DUPLICATE)
+                && flags.0.get(&own.address).is_none_or(|known| !known.is_floating)
         })
         .collect();
     let kind = |at: usize| {
@@ -252,7 +253,7 @@ mod tests {
             ((*name).to_owned(), subnet)
         };
         let details = flags.iter().zip(0..).map(|(&(address, flags), created)| {
-            (address.parse().unwrap(), AddressDetails { flags, created })
+            (address.parse().unwrap(), AddressDetails { flags, created, is_floating: false })
         });
         let found = classify(listed.iter().map(parse), &AddressFlags(details.collect()));
         found.into_iter().map(|own| (own.address.to_string(), own.kind)).collect()
@@ -281,6 +282,15 @@ mod tests {
         assert_eq!(found.iter().map(|(_, kind)| *kind).collect::<Vec<_>>(), expected, "{found:?}");
         let found = kinds(&listed[1..3], &[("192.0.2.20", 0xa0)]);
         assert_eq!([found[0].1, found[1].1], [AddressKind::Expiring, Secondary]);
+    }
+
+    #[test]
+    fn a_floating_address_of_muster_is_none_of_the_machine_even_if_it_is_alone() {
+        let address: IpAddr = [192, 0, 2, 5].into();
+        let details =
+            AddressDetails { flags: AddressFlags::DEPRECATED, created: 0, is_floating: true };
+        let listed = [("eth0".to_owned(), AssignedAddress { address, prefix: 32 })];
+        assert_eq!(classify(listed.into_iter(), &AddressFlags([(address, details)].into())), []);
     }
 
     #[test]

@@ -343,11 +343,10 @@ impl Checker<'_> {
         let is_node_file = std::ptr::eq(self.schema, &raw const NODE_FILE);
         // Both have a section `cluster`, with other fields.
         let has_both = NODE_FILE.has(&path) && CLUSTER_CONFIG.has(&path);
-        if is_node_file
-            && CLUSTER_CONFIG.has(&path)
-            && !has_both
-            && managed_elsewhere(&path).is_none()
-        {
+        let is_agreed =
+            CLUSTER_CONFIG.has(&path) && !has_both && managed_elsewhere(&path).is_none();
+        let is_floating = key == "vip" && path.starts_with("machine.network.interfaces[");
+        if is_node_file && (is_agreed || is_floating) {
             return Some(
                 "is part of the configuration that all nodes agree on; once the cluster exists, set it \
                  with `musterctl config apply`",
@@ -398,14 +397,13 @@ pub fn managed_elsewhere(path: &str) -> Option<&'static str> {
 }
 
 /// Fields of Talos, or of an earlier version, that Muster does not have, each with the place where the setting is made.
-const MANAGED_ELSEWHERE: [(&str, &str); 7] = [
+const MANAGED_ELSEWHERE: [(&str, &str); 6] = [
     ("machine.install", "the host's own image or installer manages this"),
     ("machine.network.interfaces", "the host manages its interfaces (systemd-networkd, ifupdown)"),
     ("machine.network.nameservers", "the host manages its resolver"),
     ("machine.time", "the host manages its clock (chrony, systemd-timesyncd)"),
     ("machine.kernel", "the host manages its kernel modules (/etc/modules-load.d)"),
     ("machine.disks", "the host manages its partitions and mounts (/etc/fstab)"),
-    ("cluster.controlPlane", "there is no shared endpoint: any node answers `musterctl`"),
 ];
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
+use super::api_access::ApiAccess;
 use super::check;
 use super::components;
 use super::dns;
@@ -156,13 +157,15 @@ impl ClusterConfig {
         let host = HostConfig::read(&tree);
         let links = host.interfaces.iter().flatten().filter_map(|link| link.interface.clone());
         let links = links.collect();
+        let mut kubernetes = KubernetesSettings::read(&tree);
+        kubernetes.api_access.floating.retain(|_, _| role == Role::ControlPlane);
         NodeSettings {
             releases: self.releases(),
             snapshots: self.snapshots(),
             etcd_flags: self.etcd_flags(),
             telemetry: TelemetrySettings::read(&tree),
             devices: RequiredDevices { disk: INSTALL_DISK.find(&tree).flatten(), links },
-            kubernetes: KubernetesSettings::read(&tree),
+            kubernetes,
             sysctls: SYSCTLS.find(&tree).unwrap_or_default(),
             files: items.iter().filter_map(file).collect(),
             labels,
@@ -233,9 +236,24 @@ impl ClusterConfig {
         KubernetesSettings::read(&self.base).network_policy
     }
 
-    /// Returns the additional names of the API servers. No patch changes them.
+    /// Returns the additional names of all API servers, with the endpoint and every floating address.
     pub fn cert_sans(&self) -> Vec<String> {
-        KubernetesSettings::read(&self.base).cert_sans
+        let mut names = KubernetesSettings::read(&self.base).cert_sans;
+        for host in self.api_access().hosts() {
+            if !names.contains(&host) {
+                names.push(host);
+            }
+        }
+        names
+    }
+
+    /// Returns the endpoint, and the floating addresses of the document and of all its patches.
+    pub fn api_access(&self) -> ApiAccess {
+        let mut all = ApiAccess::read(&self.base);
+        for patch in self.patches.iter().flat_map(|(_, patches)| patches.all()) {
+            all.floating.extend(ApiAccess::read(&patch.change).floating);
+        }
+        all
     }
 
     /// Returns, for each file, which of its patches select a node. The files may be redacted.

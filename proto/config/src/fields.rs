@@ -7,6 +7,7 @@
 //!
 //! Names are those of Talos where Talos has the setting.
 
+pub(super) mod api_access;
 pub(super) mod authorities;
 pub(super) mod cluster;
 pub(super) mod components;
@@ -58,6 +59,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
         network_policy::ALL,
         os::ALL,
         components::ALL,
+        api_access::ALL,
         telemetry::ALL,
         patches::ALL,
         patches::BY_LABEL,

@@ -11,6 +11,7 @@ use muster_types::Subnet;
 use serde_json::{Value, json};
 
 pub(super) use self::rules::check_interfaces;
+use super::api_access::is_only_floating;
 use super::field::{ChangeImpact, Field, MappingList};
 use super::fields::{NODE_FILE, os as fields};
 use super::os::{
@@ -95,6 +96,14 @@ fn read_interface(item: &YamlNode) -> InterfaceConfig {
     }
 }
 
+/// Omits items with only a floating address. A list of only those counts as absent.
+fn read_interfaces(root: &YamlNode) -> Option<Vec<InterfaceConfig>> {
+    let all = root.at(fields::INTERFACES.path())?.items();
+    let links: Vec<_> =
+        all.iter().filter(|item| !is_only_floating(item)).map(read_interface).collect();
+    (all.is_empty() || !links.is_empty()).then_some(links)
+}
+
 fn read_disk(item: &YamlNode) -> DataDisk {
     let partition = |item: &YamlNode| DataPartition {
         mountpoint: get(&fields::MOUNTPOINT, item),
@@ -124,7 +133,7 @@ impl InstallConfig {
 impl HostConfig {
     pub(super) fn read(root: &YamlNode) -> Self {
         Self {
-            interfaces: items(&fields::INTERFACES, root, read_interface),
+            interfaces: read_interfaces(root),
             nameservers: given(&fields::NAMESERVERS, root),
             search_domains: given(&fields::SEARCH_DOMAINS, root),
             time_servers: given(&fields::TIME_SERVERS, root),

@@ -10,6 +10,7 @@ use muster_types::kubernetes::{
 use muster_types::pod_network::PodNetworkSettings;
 
 use super::SecretText;
+use super::api_access::ApiAccess;
 use super::checked::CheckedDocument;
 use super::components;
 use super::dns::PodDnsConfig;
@@ -68,6 +69,7 @@ pub struct KubernetesSettings {
     /// Additional DNS names and IP addresses of the API servers.
     pub cert_sans: Vec<String>,
     pub dns: PodDnsConfig,
+    pub api_access: ApiAccess,
     pub taints_control_plane: bool,
     /// `None` leaves it to [`ClusterNetwork::enforces_policies`].
     pub network_policy: Option<bool>,
@@ -232,6 +234,7 @@ impl KubernetesSettings {
             || settings::flag_fields().any(|(_, field)| path.starts_with(field.path()))
             || PodDnsConfig::has(path)
             || path == NETWORK_POLICY.path()
+            || ApiAccess::has(path)
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
                 .contains(&path)
             || [
@@ -253,6 +256,7 @@ impl KubernetesSettings {
             flags,
             dns,
             cert_sans: settings::CERT_SANS.find(tree).unwrap_or_default(),
+            api_access: ApiAccess::read(tree),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
             pod_network: pod_network::read(tree),
             network_policy: NETWORK_POLICY.find(tree).flatten(),
@@ -293,6 +297,7 @@ impl KubernetesSettings {
         if !self.cert_sans.is_empty() {
             values.insert(settings::CERT_SANS.path().to_owned(), self.cert_sans.join(", "));
         }
+        values.extend(self.api_access.values());
         if self.taints_control_plane {
             values.insert(
                 settings::SCHEDULING_ON_CONTROL_PLANES.path().to_owned(),

@@ -6,6 +6,7 @@
 //!
 //! The tables in `fields` have one entry per field. Everything else follows from it.
 
+mod api_access;
 mod check;
 mod checked;
 mod cluster_config;
@@ -56,6 +57,7 @@ mod value;
 mod workers;
 mod write;
 
+pub use api_access::{ApiAccess, FloatingAddresses};
 pub use check::managed_elsewhere;
 pub use cluster_config::{
     ClusterConfig, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust, RequiredDevices,

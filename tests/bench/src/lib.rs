@@ -17,6 +17,7 @@ mod dashboard;
 mod directory;
 mod dns_zone;
 mod failover;
+mod floating;
 mod growth;
 mod idle;
 mod joins;
@@ -94,6 +95,11 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "policies",
         about: "throughput of pods with 1,000 network policies; time until one is in force",
         run: kubernetes::policies::run,
+    },
+    BenchSection {
+        name: "floating",
+        about: "power cut to a floating address on another node",
+        run: floating::run,
     },
     BenchSection {
         name: "operators",

@@ -77,8 +77,15 @@ impl Kubectl {
 
     /// The same user on a node, through that node's API endpoint.
     pub(super) fn on(&self, host: &LabHost) -> Self {
-        let server = "--server=https://127.0.0.1:7445".to_owned();
-        Self { host: host.clone(), options: [&self.options[..], &[server]].concat() }
+        Self { host: host.clone(), ..self.with("--server=https://127.0.0.1:7445") }
+    }
+
+    /// The same user with one more option.
+    pub(super) fn with(&self, option: &str) -> Self {
+        Self {
+            host: self.host.clone(),
+            options: [&self.options[..], &[option.to_owned()]].concat(),
+        }
     }
 
     /// Runs it with the words of `line`, in the directory of the workload.

@@ -67,10 +67,11 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
         }
         cluster.etcd_put("imported", "yes")?;
         let applied = cluster.run(&format!("apply-config -f {at}/new/cluster.yaml"))?.success()?;
-        ensure!(applied.contains("certSANs: has no effect"), "{applied}");
+        ensure!(applied.contains("endpoint: has no effect"), "{applied}");
         let settings = cluster.run("config get -n worker-1")?.success()?;
         ensure!(
-            settings.contains("zone: b") && settings.contains("certSANs: 192.168.1.100"),
+            settings.contains("zone: b")
+                && settings.contains("endpoint: https://192.168.1.100:6443"),
             "{settings}"
         );
         ensure!(settings.contains("install.disk: /dev/sda"), "{settings}");

@@ -11,9 +11,10 @@ use muster_messages::node::{
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
     FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
-    JoinKubernetesReply, JoinKubernetesRequest, PreVoteReply, ProposeReply, ProposeRequest,
-    RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply, RecordEventRequest,
-    ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchRequest,
+    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest,
+    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
+    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
+    RequestSlotRequest, SnapshotChunk, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;
@@ -133,6 +134,13 @@ impl Node for EchoService {
         &self,
         _: Request<FetchConfigRequest>,
     ) -> Result<Response<FetchConfigReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn lease_address(
+        &self,
+        _: Request<LeaseAddressRequest>,
+    ) -> Result<Response<LeaseAddressReply>, Status> {
         Err(Status::unimplemented(""))
     }
 

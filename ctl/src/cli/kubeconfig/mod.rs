@@ -55,7 +55,7 @@ pub(crate) struct Kubeconfig {
     /// Put one certificate and its key into the file; it is not renewed
     #[arg(long)]
     embed: bool,
-    /// URL of the API [default: that of the node that answers]
+    /// URL of the API [default: cluster.controlPlane.endpoint, the floating address, or the node that answers]
     #[arg(long, value_name = "URL", value_parser = server_url)]
     server: Option<String>,
     /// Name of the context [default: role and cluster]

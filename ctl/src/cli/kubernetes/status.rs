@@ -65,6 +65,8 @@ struct NodeView {
     runtime_version: Option<String>,
     /// `None` on a node that reports no API server.
     api_server_ready: Option<bool>,
+    /// Those that it holds.
+    floating_addresses: Vec<String>,
     problem: Option<String>,
     unreachable: Option<String>,
     units: Vec<UnitView>,
@@ -135,6 +137,7 @@ impl NodeView {
             kubelet_version: kubelet,
             runtime_version: runtime.or(non_empty(object.runtime_version)),
             api_server_ready: unit(API_SERVER).map(|unit| unit.waiting_for.is_empty()),
+            floating_addresses: node.floating_addresses,
             problem: non_empty(waiting_for)
                 .map(|condition| format!("waits for {condition}"))
                 .or(object.problem)
@@ -197,7 +200,12 @@ impl Render for StatusView {
             format!("Readiness and cordons are unknown without the API of Kubernetes: {why}.")
         });
         let warnings = self.warnings.iter().map(|warning| format!("Warning: {warning}."));
-        api.chain(warnings).collect::<Vec<_>>().join("\n")
+        let floating = self.nodes.iter().flat_map(|node| {
+            node.floating_addresses
+                .iter()
+                .map(|address| format!("{} holds the floating address {address}.", node.name))
+        });
+        floating.chain(api).chain(warnings).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -221,6 +229,7 @@ mod tests {
             role: NodeRole::ControlPlane.into(),
             units: vec![unit(API_SERVER, "kube-apiserver: etcd"), unit(KUBELET, "")],
             object: Some(NodeObject::default()),
+            floating_addresses: vec!["10.0.0.10".to_owned()],
             ..KubernetesNode::default()
         };
         let lost = KubernetesNode {

@@ -21,10 +21,11 @@ use muster_messages::node::{
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
     FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
-    JoinKubernetesReply, JoinKubernetesRequest, NotLeader, PreVoteReply, ProposeReply,
-    ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
-    RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
-    SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply, read_index_reply,
+    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, NotLeader,
+    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
+    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
+    RequestSlotRequest, SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply,
+    read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
@@ -262,6 +263,18 @@ impl Node for NodeService {
             Err(error) => check_quorum_reply::Outcome::NotLeader(not_leader(error)?),
         };
         Ok(Response::new(CheckQuorumReply { outcome: Some(outcome) }))
+    }
+
+    async fn lease_address(
+        &self,
+        request: Request<LeaseAddressRequest>,
+    ) -> Result<Response<LeaseAddressReply>, Status> {
+        let caller = RpcCaller::of(&request)?;
+        caller.require_control_plane()?;
+        // Unlike Raft's messages, it does not wait for the disk.
+        let granted =
+            self.group().await?.receive_lease_request(caller.node_id, request.get_ref())?;
+        Ok(Response::new(LeaseAddressReply { granted }))
     }
 
     async fn report(

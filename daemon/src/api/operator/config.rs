@@ -18,8 +18,8 @@ use muster_types::time::whole_millis;
 use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
 
-use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
+use super::{OperatorContext, floating_check};
 use crate::kubernetes::dns_loops;
 
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
@@ -119,6 +119,7 @@ impl OperatorContext {
         if state.kubernetes().is_none() {
             reply.problems = without_kubernetes(&reply.changes);
         }
+        reply.problems.extend(self.check_floating(caller, &reply.changes, &request).await?);
         let unchecked = self.check_flags(caller, &reply.changes, &request).await?;
         reply.problems.extend(unchecked);
         reply.problems.extend(self.check_dns_servers(caller, &reply.changes, &request).await?);
@@ -129,6 +130,18 @@ impl OperatorContext {
         let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
         reply.version = own.map_or(reply.version, |own| own.version.0);
         Ok(reply)
+    }
+
+    /// Lets the nodes that get new floating addresses check them.
+    async fn check_floating(
+        &self,
+        caller: &CallContext,
+        changes: &[wire::ConfigChanges],
+        request: &wire::ApplyConfigRequest,
+    ) -> Result<Vec<wire::NodeConfigStatus>, Status> {
+        let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
+        let names = floating_check::nodes_to_ask(changes);
+        floating_check::verdict(self.ask_machines(caller, names, &request).await)
     }
 
     /// Lets some nodes try new flags. See [`flag_verdict`] for the result.

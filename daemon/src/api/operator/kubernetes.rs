@@ -16,6 +16,7 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::CallContext;
 use super::etcd::lifetime;
+use crate::config::agreed;
 use crate::pki::kubernetes_keys::NOT_ENABLED;
 use crate::process::clock;
 
@@ -42,7 +43,10 @@ impl OperatorContext {
             .member(&self.group.me())
             .and_then(|me| me.addresses.first())
             .filter(|_| runs_here);
-        let address = address.ok_or_else(|| {
+        let own =
+            address.map(|own| format!("https://{}", SocketAddr::new(own.ip(), API_SERVER_PORT)));
+        let shared = agreed::of_state(&state).ok().and_then(|config| config.api_access().server());
+        let server = shared.or(own).ok_or_else(|| {
             Status::unavailable("this node runs no API server; see `musterctl status`")
         })?;
         let operator = state
@@ -59,7 +63,7 @@ impl OperatorContext {
         Ok(wire::KubeconfigReply {
             certificate_pem: leaf.to_pem(),
             authority_pem: state.trusted_pem(RotatedKey::Authority(authority.kind())),
-            server: format!("https://{}", SocketAddr::new(address.ip(), API_SERVER_PORT)),
+            server,
             expires_ms: UnixMillis::from(leaf.not_after).as_millis(),
         })
     }

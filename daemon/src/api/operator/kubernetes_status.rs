@@ -27,7 +27,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Units that are taken from one node's answer: more than any version has.
 const MAX_UNITS: usize = 16;
 
-/// Warnings that are taken from one control-plane node.
+/// Warnings, and floating addresses, that are taken from one control-plane node.
 const MAX_UPGRADE_WARNINGS: usize = 20;
 
 /// Nodes without a member that are named at a time. A restored snapshot may have thousands.
@@ -105,6 +105,7 @@ fn node_message(
         upgrade_warnings,
         rollback_version,
         rollback_target,
+        floating_addresses,
         ..
     } = answer.unwrap_or_default();
     let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
@@ -124,6 +125,11 @@ fn node_message(
         object: None,
         rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
         rollback_target,
+        floating_addresses: floating_addresses
+            .iter()
+            .take(max)
+            .map(|text| sanitize(text))
+            .collect(),
         upgrade_warnings: upgrade_warnings.iter().take(max).map(|text| sanitize(text)).collect(),
     }
 }

@@ -14,6 +14,7 @@ mod etcd_majority;
 mod etcd_restore;
 mod fan_out;
 mod files;
+mod floating_check;
 mod forward;
 #[cfg(test)]
 mod fuzz;

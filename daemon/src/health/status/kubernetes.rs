@@ -1,8 +1,10 @@
 //! The status of Kubernetes on this node, apart from its units.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use muster_config::ApiAccess;
 use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
@@ -15,7 +17,7 @@ use muster_types::UnitDocuments;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeId, NodeName, UnixMillis};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::StatusWriter;
 
@@ -34,6 +36,15 @@ pub enum BuiltinKubernetesService {
 
 /// The reason why a node is not drained, by the node and the time at which it got the slot. `None` once it is.
 pub type DrainBlockers = BTreeMap<(NodeId, UnixMillis), Option<String>>;
+
+/// This node's part in a floating address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FloatingAddressStatus {
+    Standby,
+    Held,
+    /// The reason why this node cannot hold it.
+    Problem(String),
+}
 
 /// Empty on a node without Kubernetes.
 #[derive(Debug, Clone, Default)]
@@ -66,6 +77,26 @@ pub struct KubernetesStatus {
     pub cordoned: BTreeSet<NodeName>,
     /// On a control-plane node: the reason by the setting of each manifest that is not applied.
     pub manifests: BTreeMap<String, String>,
+    /// On a control-plane node: the floating addresses for which it does not stand by.
+    pub floating: BTreeMap<IpAddr, FloatingAddressStatus>,
+}
+
+impl KubernetesStatus {
+    pub fn held_addresses(&self) -> Vec<String> {
+        let held =
+            self.floating.iter().filter(|(_, status)| **status == FloatingAddressStatus::Held);
+        held.map(|(address, _)| address.to_string()).collect()
+    }
+
+    /// Returns the problems of floating addresses, by their paths.
+    pub fn floating_problems(&self) -> impl Iterator<Item = (String, String)> {
+        self.floating.iter().filter_map(|(address, status)| match status {
+            FloatingAddressStatus::Problem(why) => {
+                Some((format!("{} {address}", ApiAccess::FLOATING_PATH), why.clone()))
+            }
+            FloatingAddressStatus::Standby | FloatingAddressStatus::Held => None,
+        })
+    }
 }
 
 impl StatusWriter {
@@ -122,6 +153,25 @@ impl StatusWriter {
 
     pub fn set_network_policy(&self, status: PolicyStatus) {
         self.set(|node| &mut node.kubernetes.network_policy, Some(status));
+    }
+
+    /// Logs a change.
+    pub fn set_floating_address(&self, address: IpAddr, status: FloatingAddressStatus) {
+        self.node.send_if_modified(|node| {
+            let all = &mut node.kubernetes.floating;
+            if *all.get(&address).unwrap_or(&FloatingAddressStatus::Standby) == status {
+                return false;
+            }
+            match &status {
+                FloatingAddressStatus::Standby => return all.remove(&address).is_some(),
+                FloatingAddressStatus::Held => info!(%address, "holding the floating address"),
+                FloatingAddressStatus::Problem(why) => {
+                    warn!(%address, why, "cannot hold the floating address");
+                }
+            }
+            all.insert(address, status);
+            true
+        });
     }
 
     pub fn set_drains(&self, drains: DrainBlockers) {

@@ -27,7 +27,9 @@ use tokio::sync::watch::error::RecvError;
 use tokio::time::Instant;
 
 pub use config::ConfigStatus;
-pub use kubernetes::{BuiltinKubernetesService, DrainBlockers, KubernetesStatus};
+pub use kubernetes::{
+    BuiltinKubernetesService, DrainBlockers, FloatingAddressStatus, KubernetesStatus,
+};
 pub use other_clusters::{OtherClusterContact, OtherClusters};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use snapshots::SnapshotStatus;

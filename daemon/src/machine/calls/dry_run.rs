@@ -16,7 +16,7 @@ use tonic::Status;
 use super::NodeCalls;
 use super::reply::blocking;
 use crate::config::agreed;
-use crate::kubernetes::{dns_loops, manifest_files};
+use crate::kubernetes::{dns_loops, floating, manifest_files};
 use crate::releases::uploads;
 use crate::startup::state_dir::StateDir;
 
@@ -50,6 +50,10 @@ impl NodeCalls {
         problems.extend(
             dns_loops::problems(&self.status.status, &settings.kubernetes.dns.server).await,
         );
+        if let Some(group) = self.status.status.group() {
+            let wanted = settings.kubernetes.api_access.floating.clone();
+            problems.extend(floating::foresee_problems(wanted, group.state()).await);
+        }
         if muster_os::paths::is_muster_os() {
             let host = settings.host.clone();
             problems.extend(blocking(move || muster_os::host::foresee_problems(&host)).await?);

@@ -77,6 +77,7 @@ impl NodeCalls {
                     .next()
                     .cloned()
                     .unwrap_or_default(),
+                floating_addresses: node.kubernetes.held_addresses(),
                 upgrade_warnings,
                 rollback_version,
                 rollback_target: rollback_target.into(),

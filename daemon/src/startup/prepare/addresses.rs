@@ -162,6 +162,7 @@ impl AddressSelection {
             && (configured.is_empty() || is_configured)
             && (is_chosen(address)
                 || subnets.is_empty() && !facts::is_container_interface(interface))
+            && !muster_machine::is_floating(address)
     }
 }
 

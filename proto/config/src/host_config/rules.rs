@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::read_interface;
+use crate::api_access::is_only_floating;
 use crate::fields::os::INTERFACES;
 use crate::problem::Problems;
 use crate::tree::{YamlNode, child_path};
@@ -18,7 +19,9 @@ pub(crate) fn check_interfaces(scope: &YamlNode, path: &str, problems: &mut Prob
         let interface = read_interface(item);
         match (has("interface"), has("deviceSelector")) {
             (true, true) => report("has both `interface` and `deviceSelector`; remove one"),
-            (false, false) => report("needs `interface` or `deviceSelector`"),
+            (false, false) if !is_only_floating(item) => {
+                report("needs `interface` or `deviceSelector`");
+            }
             (false, true) if has("bond") || has("bridge") => {
                 report("needs `interface` as the name of its bond or bridge");
             }
@@ -26,6 +29,9 @@ pub(crate) fn check_interfaces(scope: &YamlNode, path: &str, problems: &mut Prob
                 report("has an empty `deviceSelector`, which would select every interface");
             }
             _ => {}
+        }
+        if has("vip") && !has("vip.ip") {
+            report("needs `ip` in its `vip`");
         }
         if has("bond") && has("bridge") {
             report("has both `bond` and `bridge`; list the bond as a port of the bridge");

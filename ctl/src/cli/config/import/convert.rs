@@ -8,7 +8,6 @@ use muster_pki::authority::{Authority, AuthorityKind};
 use muster_types::error::chain;
 use muster_types::{NodeName, Role, Subnet};
 use serde_json::{Value, json};
-use tonic::codegen::http::Uri;
 
 use crate::cli::config::talos::documents::{add, kind_of, role_of};
 use crate::cli::config::talos::finding::{CONVERTED, Finding, NOT_NEEDED};
@@ -96,7 +95,8 @@ impl Machine {
             value if path.starts_with("machine.") => {
                 // A machine needs its disk and its network before it can reach the cluster.
                 if NODE_FILE.fields().any(|field| field.path().starts_with(&path)) {
-                    self.local.insert(path.clone(), value.clone());
+                    self.local
+                        .extend(without_floating(value.clone()).map(|own| (path.clone(), own)));
                 }
                 self.own.insert(path, value);
             }
@@ -171,15 +171,6 @@ impl Machine {
             };
             self.report(&node, result);
         }
-        if let Some(endpoint) = take(root, "cluster.controlPlane.endpoint") {
-            let url = endpoint.text().unwrap_or_default().parse::<Uri>().unwrap_or_default();
-            let host = json!(url.host().unwrap_or_default().trim_matches(['[', ']']));
-            let result = settings::set(&mut Fields::new(), CERT_SANS, json!([host])).map(|_| {
-                self.hosts.push(host);
-                format!("{CERT_SANS}; nodes need no shared address, and Muster provides none")
-            });
-            self.report(&endpoint, result);
-        }
     }
 
     /// Since Talos 1.14 the pod network and the taint of control-plane nodes exist only if the documents have them.
@@ -215,6 +206,20 @@ impl Machine {
     fn report(&mut self, source: &SourceNode, result: Result<String, String>) {
         self.findings.push(Finding::of(&source.place, result));
     }
+}
+
+/// Removes the floating addresses from a list of links: only the cluster's configuration has them. Returns `None` if
+/// the list had nothing else.
+fn without_floating(mut value: Value) -> Option<Value> {
+    let Some(links) = value.as_array_mut() else { return Some(value) };
+    links.retain_mut(|link| {
+        let vlans = link.get_mut("vlans").and_then(Value::as_array_mut).into_iter().flatten();
+        for vlan in vlans.filter_map(Value::as_object_mut) {
+            vlan.remove("vip");
+        }
+        link.as_object_mut().is_none_or(|link| link.remove("vip").is_none() || !link.is_empty())
+    });
+    (!links.is_empty()).then_some(value)
 }
 
 fn take(root: &mut SourceNode, path: &str) -> Option<SourceNode> {

@@ -143,5 +143,26 @@ cluster:
     });
     assert_eq!(single, separate);
     assert_eq!(single.1["machine.network.subnets"], serde_json::json!(["192.0.2.0/24"]));
-    assert_eq!((single.0.len(), single.2.len(), single.3.len()), (5, 2, 5));
+    assert_eq!((single.0.len(), single.2.len(), single.3.len()), (5, 3, 5));
+}
+
+#[test]
+fn floating_addresses_and_the_endpoint_go_into_the_configuration_of_the_cluster_only() {
+    let text = "
+machine:
+  type: controlplane
+  network:
+    interfaces:
+      - {interface: eth0, dhcp: true, vip: {ip: 10.0.0.5}, vlans: [{vlanId: 7, vip: {ip: 10.7.0.5}}]}
+      - {deviceSelector: {physical: true}, dhcp: true, vip: {ip: 10.1.0.5}}
+cluster: {controlPlane: {endpoint: 'https://api.example:6443'}}
+---
+{kind: Layer2VIPConfig, name: 'fd00::5', link: net0}";
+    let machine = convert("a", text).unwrap();
+    let local = serde_json::json!([{"interface": "eth0", "dhcp": true, "vlans": [{"vlanId": 7}]}]);
+    assert_eq!(machine.local["machine.network.interfaces"], local);
+    let file = super::render::cluster_file(&[machine], true).unwrap();
+    let config = muster_config::ClusterConfig::parse(&[("a".to_owned(), file)].into()).unwrap();
+    assert_eq!(config.api_access().server().unwrap(), "https://api.example:6443");
+    assert_eq!(config.cert_sans(), ["api.example", "10.0.0.5", "10.1.0.5", "10.7.0.5", "fd00::5"]);
 }

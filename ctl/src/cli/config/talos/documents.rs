@@ -77,9 +77,6 @@ const DISK_CONDITIONS: [(&str, &str); 4] = [
     ("disk.wwid", "diskSelector.wwid"),
 ];
 
-pub(crate) const NO_SHARED_ADDRESS: &str =
-    "Muster has no virtual IP; nodes need none, and kubectl can use any control-plane node";
-
 /// Returns the kind of a document; `None` for `v1alpha1`.
 pub(crate) fn kind_of(document: &SourceNode) -> Option<&str> {
     document.at("kind")?.text()
@@ -116,7 +113,11 @@ pub(crate) fn as_patches(
     }
     if !conversion.convert(kind) && MOVED.iter().all(|(known, ..)| *known != kind) {
         let is_vip = kind.ends_with("VIPConfig");
-        let why = if is_vip { NO_SHARED_ADDRESS } else { "Muster has no such document" };
+        let why = if is_vip {
+            "Muster moves an address by ARP, and calls no cloud"
+        } else {
+            "Muster has no such document"
+        };
         findings.push(Finding::unknown(&document.place, why));
         return Vec::new();
     }
@@ -158,6 +159,12 @@ impl Conversion<'_> {
             }
             "LinkAliasConfig" => {
                 self.take_if("selector.match", |found| equality(found, &LINK_CONDITIONS).is_some());
+            }
+            "Layer2VIPConfig" => {
+                // The subnet selects the link, so aliases need no conversion and a link can have several.
+                self.left.take("link");
+                let vip = self.mapping(&[("name", "ip")]);
+                self.put_item("machine.network.interfaces", below(vip, "vip"));
             }
             "HostnameConfig" => self.take_if("auto", |_| true),
             "ResolverConfig" => {

@@ -7,7 +7,7 @@ use muster_config::{
 };
 use serde_json::{Value, json};
 
-use super::documents::{NO_SHARED_ADDRESS, add};
+use super::documents::add;
 use super::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
 use super::merge::merge;
 
@@ -114,6 +114,23 @@ pub(crate) fn reduce(root: &mut SourceNode, findings: &mut Vec<Finding>) {
     }
     items_at(root, "machine.network.interfaces").into_iter().flatten().for_each(adapt_link);
     retain_known(root, "", findings);
+    items_at(root, "machine.network.interfaces").into_iter().for_each(keep_floating);
+}
+
+/// Makes the floating address of a link that has lost its selector an item of its own. Its subnet selects the link.
+fn keep_floating(links: &mut Vec<SourceNode>) {
+    let mut items = Vec::new();
+    for link in links.iter_mut() {
+        if link.at("interface").or(link.at("deviceSelector")).is_none()
+            && link.pairs().len() > 1
+            && let Some(vip) = link.take("vip")
+        {
+            let mut item = SourceNode::new(&vip.place, &json!({}));
+            add(&mut item, "vip", vip);
+            items.push(item);
+        }
+    }
+    links.extend(items);
 }
 
 /// Turns the files that Talos merges into containerd's configuration into drop-ins.
@@ -237,7 +254,6 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
     let key = path.rsplit('.').next().unwrap_or_default();
     let remark = match managed_elsewhere(path).filter(|_| !path.starts_with("machine.")) {
         _ if node.is_empty() => return,
-        _ if key == "vip" => NO_SHARED_ADDRESS,
         _ if is_in_node_file => {
             "it is set in node.yaml, before the node starts; see `musterctl config import`"
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_config::NodeConfig;
 use muster_files::PRIVATE_MODE;
+use muster_os::console_addresses::console_addresses;
 use muster_os::paths::STATUS;
 use muster_os::run::{
     Attempted as _, names_in, read_text, remove_file, run as run_program, write_file,
@@ -106,7 +107,7 @@ fn is_guarded(system: &SystemDisk) -> bool {
     } else if is_member() {
         status == "ready"
     } else {
-        !addresses().is_empty()
+        !console_addresses().is_empty()
     }
 }
 
@@ -291,15 +292,9 @@ fn consent_to_new_admin() {
     remove_file(path).unwrap_or_else(|why| log(&why));
 }
 
-fn addresses() -> Vec<String> {
-    let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
-    let own = own.filter(|one| !one.is_loopback() && !one.is_link_local());
-    own.map(|one| format!("{} ({})", one.ip(), one.name)).collect()
-}
-
 fn screen(machine: &Machine) -> String {
     let Report { name, state, is_in_maintenance, .. } = machine.report().clone();
-    let addresses = addresses();
+    let addresses = console_addresses();
     let addresses =
         if addresses.is_empty() { "only link-local ones".to_owned() } else { addresses.join(", ") };
     let name = name.map_or_else(|| "none yet".to_owned(), |name| name.to_string());

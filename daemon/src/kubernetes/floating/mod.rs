@@ -1,0 +1,77 @@
+//! The floating addresses of this control-plane node: one holder task for each that the configuration has.
+
+mod check;
+mod holder;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_config::FloatingAddresses;
+use muster_init::units::UnitStatus;
+use muster_kubernetes::floating::ConnectionDrain;
+use muster_kubernetes::host::KubernetesHost;
+use muster_messages::node::FetchConfigReply;
+use muster_types::{NodeName, Role};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::check::foresee_problems;
+use self::holder::AddressHolder;
+use crate::config::agreed;
+use crate::health::status::StatusWriter;
+use crate::raft::{AddressLease, RaftGroup};
+
+/// Inputs and outputs of the controller.
+#[derive(Debug)]
+pub(super) struct FloatingAddressController {
+    pub(super) name: NodeName,
+    pub(super) group: RaftGroup,
+    pub(super) host: KubernetesHost,
+    pub(super) config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    /// The status of this node's API server.
+    pub(super) server: watch::Receiver<UnitStatus>,
+    pub(super) status: StatusWriter,
+}
+
+impl FloatingAddressController {
+    /// Runs until `stop`. Returns once all addresses are handed over.
+    pub(super) async fn run(mut self, stop: CancellationToken) {
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
+        loop {
+            if let Some(wanted) = self.wanted() {
+                // Dropping a sender ends its task.
+                running.retain(|address, _| wanted.contains_key(address));
+                for (address, name) in wanted {
+                    let sender = running.entry(address).or_insert_with(|| {
+                        let (sender, interface) = watch::channel(name.clone());
+                        let holder = AddressHolder {
+                            address,
+                            interface,
+                            server: self.server.clone(),
+                            drain: ConnectionDrain::new(address, &self.host),
+                            status: self.status.clone(),
+                            stop: stop.clone(),
+                        };
+                        tasks.spawn(holder.run(AddressLease::new(self.group.clone(), address)));
+                        sender
+                    });
+                    sender.send_replace(name);
+                }
+            }
+            while tasks.try_join_next().is_some() {}
+            if !matches!(stop.run_until_cancelled(self.config.changed()).await, Some(Ok(()))) {
+                break;
+            }
+        }
+        tasks.join_all().await;
+    }
+
+    /// Returns `None` while the configuration is unknown or unreadable.
+    fn wanted(&mut self) -> Option<FloatingAddresses> {
+        let current = self.config.borrow_and_update().clone()?;
+        let settings =
+            agreed::of_files(&current.files).ok()?.settings(&self.name, Role::ControlPlane);
+        Some(settings.kubernetes.api_access.floating)
+    }
+}
