@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::field::{Content, FieldDefinition, Patchability};
 use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
+use super::object;
 use super::problem::Problems;
 use super::schema::ConfigSchema;
 use super::shape::{Map, Shape};
@@ -116,7 +117,12 @@ impl Checker<'_> {
                     checker.section(node, field, path);
                 });
             }
-            (Content::Table { .. } | Content::Sections { .. }, _) => {
+            (Content::Object(check), Value::Map(_)) => {
+                if let Err(message) = check(&object::to_json(node)) {
+                    self.problems.add(node.line, path, message);
+                }
+            }
+            (Content::Table { .. } | Content::Sections { .. } | Content::Object(_), _) => {
                 self.wrong_type(node, "a mapping", path);
             }
             (Content::Many { or_one, .. }, _) => {
@@ -337,11 +343,10 @@ impl Checker<'_> {
         let is_node_file = std::ptr::eq(self.schema, &raw const NODE_FILE);
         // Both have a section `cluster`, with other fields.
         let has_both = NODE_FILE.has(&path) && CLUSTER_CONFIG.has(&path);
-        if is_node_file
-            && CLUSTER_CONFIG.has(&path)
-            && !has_both
-            && managed_elsewhere(&path).is_none()
-        {
+        let is_agreed =
+            CLUSTER_CONFIG.has(&path) && !has_both && managed_elsewhere(&path).is_none();
+        let is_floating = key == "vip" && path.starts_with("machine.network.interfaces[");
+        if is_node_file && (is_agreed || is_floating) {
             return Some(
                 "is part of the configuration that all nodes agree on; once the cluster exists, set it \
                  with `musterctl config apply`",
@@ -392,14 +397,13 @@ pub fn managed_elsewhere(path: &str) -> Option<&'static str> {
 }
 
 /// Fields of Talos, or of an earlier version, that Muster does not have, each with the place where the setting is made.
-const MANAGED_ELSEWHERE: [(&str, &str); 7] = [
+const MANAGED_ELSEWHERE: [(&str, &str); 6] = [
     ("machine.install", "the host's own image or installer manages this"),
     ("machine.network.interfaces", "the host manages its interfaces (systemd-networkd, ifupdown)"),
     ("machine.network.nameservers", "the host manages its resolver"),
     ("machine.time", "the host manages its clock (chrony, systemd-timesyncd)"),
     ("machine.kernel", "the host manages its kernel modules (/etc/modules-load.d)"),
     ("machine.disks", "the host manages its partitions and mounts (/etc/fstab)"),
-    ("cluster.controlPlane", "there is no shared endpoint: any node answers `musterctl`"),
 ];
 
 #[cfg(test)]

@@ -7,8 +7,10 @@
 //!
 //! Names are those of Talos where Talos has the setting.
 
+pub(super) mod api_access;
 pub(super) mod authorities;
 pub(super) mod cluster;
+pub(super) mod components;
 pub(super) mod dns;
 pub(super) mod kubernetes;
 pub(super) mod kubernetes_settings;
@@ -56,6 +58,8 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
         pod_network::ALL,
         network_policy::ALL,
         os::ALL,
+        components::ALL,
+        api_access::ALL,
         telemetry::ALL,
         patches::ALL,
         patches::BY_LABEL,

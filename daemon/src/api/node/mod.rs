@@ -21,10 +21,11 @@ use muster_messages::node::{
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
     FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
-    JoinKubernetesReply, JoinKubernetesRequest, NotLeader, PreVoteReply, ProposeReply,
-    ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
-    RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
-    SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply, read_index_reply,
+    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, NotLeader,
+    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
+    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
+    RequestSlotRequest, SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply,
+    read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
@@ -131,6 +132,18 @@ impl NodeService {
                 Err(Status::unavailable("this node's Raft has not started; retry later"))
             }
         }
+    }
+
+    /// Returns the role of the calling member.
+    fn role_of<T>(&self, request: &Request<T>) -> Result<Role, Status> {
+        let node = RpcCaller::of(request)?.node_id;
+        Ok(self
+            .node_status
+            .trust
+            .borrow()
+            .directory
+            .get(&node)
+            .map_or(Role::Worker, |peer| peer.role))
     }
 
     /// Rejects a call of a member that sends too many.
@@ -250,6 +263,18 @@ impl Node for NodeService {
             Err(error) => check_quorum_reply::Outcome::NotLeader(not_leader(error)?),
         };
         Ok(Response::new(CheckQuorumReply { outcome: Some(outcome) }))
+    }
+
+    async fn lease_address(
+        &self,
+        request: Request<LeaseAddressRequest>,
+    ) -> Result<Response<LeaseAddressReply>, Status> {
+        let caller = RpcCaller::of(&request)?;
+        caller.require_control_plane()?;
+        // Unlike Raft's messages, it does not wait for the disk.
+        let granted =
+            self.group().await?.receive_lease_request(caller.node_id, request.get_ref())?;
+        Ok(Response::new(LeaseAddressReply { granted }))
     }
 
     async fn report(
@@ -454,14 +479,19 @@ impl Node for NodeService {
         &self,
         request: Request<DescribeReleaseRequest>,
     ) -> Result<Response<DescribeReleaseReply>, Status> {
-        releases::describe(&self.node_calls.releases, &request.into_inner()).map(Response::new)
+        let caller = self.role_of(&request)?;
+        releases::describe(&self.node_calls.releases, caller, &request.into_inner())
+            .map(Response::new)
     }
 
     async fn fetch_release_chunk(
         &self,
         request: Request<FetchReleaseChunkRequest>,
     ) -> Result<Response<FetchReleaseChunkReply>, Status> {
-        releases::fetch(&self.node_calls.releases, request.into_inner()).await.map(Response::new)
+        let caller = self.role_of(&request)?;
+        releases::fetch(&self.node_calls.releases, caller, request.into_inner())
+            .await
+            .map(Response::new)
     }
 }
 

@@ -18,8 +18,8 @@ use muster_types::time::whole_millis;
 use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
 
-use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
+use super::{OperatorContext, floating_check};
 use crate::kubernetes::dns_loops;
 
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
@@ -98,6 +98,7 @@ impl OperatorContext {
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
         after.check_additions(&old, network).map_err(Status::invalid_argument)?;
+        self.check_uploads(&old, &after)?;
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });
@@ -118,6 +119,7 @@ impl OperatorContext {
         if state.kubernetes().is_none() {
             reply.problems = without_kubernetes(&reply.changes);
         }
+        reply.problems.extend(self.check_floating(caller, &reply.changes, &request).await?);
         let unchecked = self.check_flags(caller, &reply.changes, &request).await?;
         reply.problems.extend(unchecked);
         reply.problems.extend(self.check_dns_servers(caller, &reply.changes, &request).await?);
@@ -128,6 +130,18 @@ impl OperatorContext {
         let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
         reply.version = own.map_or(reply.version, |own| own.version.0);
         Ok(reply)
+    }
+
+    /// Lets the nodes that get new floating addresses check them.
+    async fn check_floating(
+        &self,
+        caller: &CallContext,
+        changes: &[wire::ConfigChanges],
+        request: &wire::ApplyConfigRequest,
+    ) -> Result<Vec<wire::NodeConfigStatus>, Status> {
+        let request = wire::ApplyConfigRequest { dry_run: true, ..request.clone() };
+        let names = floating_check::nodes_to_ask(changes);
+        floating_check::verdict(self.ask_machines(caller, names, &request).await)
     }
 
     /// Lets some nodes try new flags. See [`flag_verdict`] for the result.
@@ -272,13 +286,18 @@ fn flag_verdict(
     Ok(nodes)
 }
 
-/// Returns the refusal for a node's first problem with one of these units. Its path is the unit, or the unit and a flag.
+/// Returns the refusal for a node's first problem with one of these units. Its path is the unit, or the unit and a flag
+/// or a setting.
 fn flag_refusal(units: &[&str], node: &wire::NodeConfigStatus) -> Option<Status> {
     node.problems.iter().find_map(|problem| {
         let unit = problem.path.split(' ').next().filter(|unit| units.contains(unit))?;
+        let setting = problem.path.split(' ').nth(1).filter(|word| !word.starts_with("--"));
+        let (verdict, wrong) = match setting {
+            Some(setting) => ("rejects the configuration", sanitize(setting)),
+            None => ("would not start", format!("its extraArgs; `{unit} --help` lists its flags")),
+        };
         Some(Status::invalid_argument(format!(
-            "{unit} on {} would not start: {}\nnothing was changed\n\
-             try: correct its extraArgs; `{unit} --help` lists its flags",
+            "{unit} on {} {verdict}: {}\nnothing was changed\ntry: correct {wrong}",
             node.node,
             sanitize(&problem.message)
         )))

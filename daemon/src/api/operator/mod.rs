@@ -14,6 +14,7 @@ mod etcd_majority;
 mod etcd_restore;
 mod fan_out;
 mod files;
+mod floating_check;
 mod forward;
 #[cfg(test)]
 mod fuzz;
@@ -24,6 +25,7 @@ mod kubernetes_status;
 mod kubernetes_upgrade;
 mod last_lines;
 mod machine;
+mod manifests;
 mod measured;
 mod members;
 mod nodes;

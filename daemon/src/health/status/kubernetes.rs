@@ -1,8 +1,10 @@
 //! The status of Kubernetes on this node, apart from its units.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use muster_config::ApiAccess;
 use muster_init::units::ProgramVersion;
 use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
@@ -11,10 +13,11 @@ use muster_kubernetes::network::NetworkPaths;
 use muster_kubernetes::policy::PolicyStatus;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
+use muster_types::UnitDocuments;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeId, NodeName, UnixMillis};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::StatusWriter;
 
@@ -34,6 +37,15 @@ pub enum BuiltinKubernetesService {
 /// The reason why a node is not drained, by the node and the time at which it got the slot. `None` once it is.
 pub type DrainBlockers = BTreeMap<(NodeId, UnixMillis), Option<String>>;
 
+/// This node's part in a floating address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FloatingAddressStatus {
+    Standby,
+    Held,
+    /// The reason why this node cannot hold it.
+    Problem(String),
+}
+
 /// Empty on a node without Kubernetes.
 #[derive(Debug, Clone, Default)]
 pub struct KubernetesStatus {
@@ -51,6 +63,8 @@ pub struct KubernetesStatus {
     pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
     pub started_flags: BTreeMap<UnitName, CommandLineFlags>,
+    /// The same for the documents.
+    pub started_documents: BTreeMap<UnitName, UnitDocuments>,
     /// The settings of the pod network that kubelet was started with.
     pub started_pod_network: Option<PodNetworkSettings>,
     /// `None` until the routes are set.
@@ -63,6 +77,26 @@ pub struct KubernetesStatus {
     pub cordoned: BTreeSet<NodeName>,
     /// On a control-plane node: the reason by the setting of each manifest that is not applied.
     pub manifests: BTreeMap<String, String>,
+    /// On a control-plane node: the floating addresses for which it does not stand by.
+    pub floating: BTreeMap<IpAddr, FloatingAddressStatus>,
+}
+
+impl KubernetesStatus {
+    pub fn held_addresses(&self) -> Vec<String> {
+        let held =
+            self.floating.iter().filter(|(_, status)| **status == FloatingAddressStatus::Held);
+        held.map(|(address, _)| address.to_string()).collect()
+    }
+
+    /// Returns the problems of floating addresses, by their paths.
+    pub fn floating_problems(&self) -> impl Iterator<Item = (String, String)> {
+        self.floating.iter().filter_map(|(address, status)| match status {
+            FloatingAddressStatus::Problem(why) => {
+                Some((format!("{} {address}", ApiAccess::FLOATING_PATH), why.clone()))
+            }
+            FloatingAddressStatus::Standby | FloatingAddressStatus::Held => None,
+        })
+    }
 }
 
 impl StatusWriter {
@@ -108,12 +142,36 @@ impl StatusWriter {
         self.set(|node| &mut node.kubernetes.paths, Some(Arc::new(paths)));
     }
 
+    pub fn set_started_documents(&self, unit: UnitName, documents: Option<UnitDocuments>) {
+        let Some(documents) = documents else { return };
+        self.set(|node| node.kubernetes.started_documents.entry(unit).or_default(), documents);
+    }
+
     pub fn set_started_version(&self, unit: UnitName, version: Option<ProgramVersion>) {
         self.set(|node| node.kubernetes.versions.entry(unit).or_default(), version);
     }
 
     pub fn set_network_policy(&self, status: PolicyStatus) {
         self.set(|node| &mut node.kubernetes.network_policy, Some(status));
+    }
+
+    /// Logs a change.
+    pub fn set_floating_address(&self, address: IpAddr, status: FloatingAddressStatus) {
+        self.node.send_if_modified(|node| {
+            let all = &mut node.kubernetes.floating;
+            if *all.get(&address).unwrap_or(&FloatingAddressStatus::Standby) == status {
+                return false;
+            }
+            match &status {
+                FloatingAddressStatus::Standby => return all.remove(&address).is_some(),
+                FloatingAddressStatus::Held => info!(%address, "holding the floating address"),
+                FloatingAddressStatus::Problem(why) => {
+                    warn!(%address, why, "cannot hold the floating address");
+                }
+            }
+            all.insert(address, status);
+            true
+        });
     }
 
     pub fn set_drains(&self, drains: DrainBlockers) {

@@ -9,8 +9,9 @@ use muster_init::supervisor::{
 };
 use muster_init::units::ProgramVersion;
 use muster_init::units::{UnitHealth, UnitStatus};
+use muster_types::UnitDocuments;
 use muster_types::error::chain;
-use muster_types::kubernetes::{CommandLineFlags, KUBELET};
+use muster_types::kubernetes::{API_SERVER, CommandLineFlags, KUBELET};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::text::sanitize;
 use rustls_pki_types::CertificateDer;
@@ -99,6 +100,12 @@ impl SupervisedUnit {
         self.launcher.started.borrow().as_ref().map(|(_, spec)| spec.pod_network)
     }
 
+    /// Returns the operator's documents of its last start; `None` before the first.
+    pub fn started_documents(&self) -> Option<UnitDocuments> {
+        let Launcher { unit, started, .. } = &*self.launcher;
+        started.borrow().as_ref().map(|(_, spec)| spec.documents.of_unit(unit.name.as_str()))
+    }
+
     /// Returns the version of the program at its last start; `None` before the first.
     pub fn started_version(&self) -> Option<ProgramVersion> {
         self.launcher.started.borrow().as_ref().map(|(version, _)| *version)
@@ -136,6 +143,11 @@ impl SupervisedUnit {
         loop {
             let process = processes.borrow_and_update().clone();
             self.status.send_replace(status_of(&process));
+            if process.phase == ProcessPhase::Stopping
+                && self.launcher.unit.name.as_str() == API_SERVER
+            {
+                self.launcher.balancer.on_own_server_stop();
+            }
             tokio::select! {
                 changed = processes.wait_for(|next| *next != process) => if changed.is_err() { return },
                 () = self.probe(nodes, process.pid.unwrap_or_default()), if process.phase == ProcessPhase::Running => return,

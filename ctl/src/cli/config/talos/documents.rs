@@ -77,9 +77,6 @@ const DISK_CONDITIONS: [(&str, &str); 4] = [
     ("disk.wwid", "diskSelector.wwid"),
 ];
 
-pub(crate) const NO_SHARED_ADDRESS: &str =
-    "Muster has no virtual IP; nodes need none, and kubectl can use any control-plane node";
-
 /// Returns the kind of a document; `None` for `v1alpha1`.
 pub(crate) fn kind_of(document: &SourceNode) -> Option<&str> {
     document.at("kind")?.text()
@@ -116,7 +113,11 @@ pub(crate) fn as_patches(
     }
     if !conversion.convert(kind) && MOVED.iter().all(|(known, ..)| *known != kind) {
         let is_vip = kind.ends_with("VIPConfig");
-        let why = if is_vip { NO_SHARED_ADDRESS } else { "Muster has no such document" };
+        let why = if is_vip {
+            "Muster moves an address by ARP, and calls no cloud"
+        } else {
+            "Muster has no such document"
+        };
         findings.push(Finding::unknown(&document.place, why));
         return Vec::new();
     }
@@ -159,6 +160,12 @@ impl Conversion<'_> {
             "LinkAliasConfig" => {
                 self.take_if("selector.match", |found| equality(found, &LINK_CONDITIONS).is_some());
             }
+            "Layer2VIPConfig" => {
+                // The subnet selects the link, so aliases need no conversion and a link can have several.
+                self.left.take("link");
+                let vip = self.mapping(&[("name", "ip")]);
+                self.put_item("machine.network.interfaces", below(vip, "vip"));
+            }
             "HostnameConfig" => self.take_if("auto", |_| true),
             "ResolverConfig" => {
                 let servers = self.pluck("nameservers", "address");
@@ -180,6 +187,15 @@ impl Conversion<'_> {
                 add(&mut file, "path", self.constant(&path.into()));
                 self.put_item("machine.files", file);
             }
+            "KubeletConfig" => self.relocate("config", "machine.kubelet.extraConfig"),
+            "KubeAuditPolicyConfig" => {
+                self.relocate("configuration", "cluster.apiServer.auditPolicy");
+            }
+            "KubeAdmissionControlConfig" => {
+                let plugin = self.mapping(&[("name", "name"), ("configuration", "configuration")]);
+                self.put_item("cluster.apiServer.admissionControl", plugin);
+            }
+            "CRICustomizationConfig" => self.drop_in(),
             "UnattendedInstallConfig" => self.disk(),
             "KubeProxyConfig" => self.switch("cluster.proxy.disabled"),
             "KubeCoreDNSConfig" => self.switch("cluster.coreDNS.disabled"),
@@ -196,6 +212,21 @@ impl Conversion<'_> {
 
     fn put(&mut self, path: &str, value: Option<SourceNode>) {
         self.patches.extend(value.map(|value| path.rsplit('.').fold(value, below)));
+    }
+
+    fn relocate(&mut self, from: &str, to: &str) {
+        let value = self.left.take(from);
+        self.put(to, value);
+    }
+
+    fn drop_in(&mut self) {
+        let name = name_of(&self.left).unwrap_or_default().to_owned();
+        let content = if is_deletion(&self.left) {
+            Some(self.mapping(&[(DIRECTIVE, DIRECTIVE)]))
+        } else {
+            self.left.take("content")
+        };
+        self.put("machine.containerd.dropIns", content.map(|content| below(content, &name)));
     }
 
     /// Adds an item to a list, or deletes it if the document says so.
