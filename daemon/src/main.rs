@@ -242,8 +242,32 @@ fn log_to(outputs: &Outputs, format: LogFormat) {
     }
 }
 
-/// Excludes sled's verbose records, even if `MUSTER_LOG` asks for them. sled logs the bytes that it
-/// stores, and the Raft log contains the authorities' keys.
+/// Excludes records of libraries, even if `MUSTER_LOG` asks for them.
 fn is_loggable(what: &Metadata<'_>) -> bool {
-    !what.target().starts_with("sled") || *what.level() <= Level::WARN
+    may_log(what.target(), *what.level())
+}
+
+fn may_log(target: &str, level: Level) -> bool {
+    match target.split("::").next().unwrap_or_default() {
+        // It logs the bytes that it stores, and the Raft log contains the authorities' keys.
+        "sled" => level <= Level::WARN,
+        // kube logs whole replies, which may be Secrets. rustls logs handshakes, and any stranger can make it warn.
+        // The errors of both reach their callers.
+        "kube_client" | "kube_core" | "kube_runtime" | "rustls" => false,
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn libraries_that_log_what_they_handle_are_silent() {
+        for target in ["kube_client::client", "kube_runtime::watcher", "rustls::server::hs"] {
+            assert!(!may_log(target, Level::ERROR), "{target}");
+        }
+        assert!(may_log("sled::pagecache", Level::WARN) && !may_log("sled", Level::INFO));
+        assert!(may_log("muster_kubernetes::api::watch", Level::TRACE));
+    }
 }

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use muster_config::{ANY_REGISTRY, ClusterConfig, ManagedFile, NodeSettings, RequiredDevices};
+use muster_config::{ClusterConfig, ManagedFile, NodeSettings, RequiredDevices};
 use muster_init::settings::{MachineSettings, ManagedResource, ResourceContent};
-use muster_kubernetes::host::REGISTRY_CONFIG_DIR;
 use muster_messages::node::ConfigFile;
 use muster_os::paths::is_muster_os;
 use muster_state::ClusterState;
 use muster_types::Role;
+
+use super::registries;
 
 /// Returns the configuration in force.
 pub fn of_state(state: &ClusterState) -> Result<ClusterConfig, String> {
@@ -25,7 +26,7 @@ pub fn of_files(files: &[ConfigFile]) -> Result<ClusterConfig, String> {
     ClusterConfig::parse(&files).map_err(|error| error.to_string())
 }
 
-/// Returns the kernel parameters and files among the settings. One of `machine.files` replaces that of a mirror.
+/// Returns the kernel parameters and files among the settings. One of `machine.files` replaces that of a registry.
 pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSettings {
     let NodeSettings {
         sysctls,
@@ -47,9 +48,8 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
     let files = files.map(|(path, file)| {
         (ManagedResource::File(path), ResourceContent::of_file(&file.content, file.mode))
     });
-    let mirrors = kubernetes.mirrors.iter().filter(|_| has_kubernetes);
-    let mut all: MachineSettings =
-        mirrors.map(|(registry, urls)| hosts_file(registry, urls)).collect();
+    let mut all =
+        if has_kubernetes { registries::files(&kubernetes) } else { MachineSettings::new() };
     all.extend(parameters.chain(files));
     all
 }
@@ -61,16 +61,6 @@ fn refusal(path: &Path, file: &ManagedFile) -> Option<String> {
 
 fn parameter_refusal(path: &str) -> Option<String> {
     muster_os::managed_files::parameter_refusal(path).filter(|_| is_muster_os())
-}
-
-/// Returns the file in which containerd looks up the mirrors of a registry, at each pull.
-fn hosts_file(registry: &str, urls: &[String]) -> (ManagedResource, ResourceContent) {
-    let directory = if registry == ANY_REGISTRY { "_default" } else { registry };
-    let path = Path::new(REGISTRY_CONFIG_DIR).join(directory).join("hosts.toml");
-    let table =
-        |url: &String| format!("[host.\"{url}\"]\ncapabilities = [\"pull\", \"resolve\"]\n");
-    let tables: Vec<_> = urls.iter().map(table).collect();
-    (ManagedResource::File(path), ResourceContent::of_file(&tables.concat(), 0o644))
 }
 
 /// Returns the settings that have no effect on this node, each with the reason.

@@ -4,6 +4,7 @@
 pub mod agreed;
 pub mod host;
 mod network_hold;
+pub mod registries;
 pub mod settings;
 pub mod source;
 pub mod trial;

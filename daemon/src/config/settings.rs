@@ -20,6 +20,7 @@ use tracing::{error, info, warn};
 
 use crate::config::agreed;
 use crate::config::host::HostSettings;
+use crate::config::registries;
 use crate::health::status::{ConfigStatus, NodeStatus, StatusWriter};
 use crate::process::clock;
 
@@ -161,6 +162,8 @@ impl SettingsController {
         (status.snapshots, status.telemetry) =
             (settings.snapshots, settings.telemetry.clone().into());
         status.documents = settings.kubernetes.documents.clone();
+        status.registry_logins = registries::logins(&settings.kubernetes);
+        status.mirrors.clone_from(&settings.kubernetes.mirrors);
         // Readers see the digest, and could guess a short secret by it.
         let settings = settings.redacted();
         let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());

@@ -131,6 +131,8 @@ impl NodeStatusProvider {
         } = inputs.node;
         config.problems.extend(kubernetes.floating_problems());
         config.problems.extend(kubernetes.manifests);
+        let has_old_logins =
+            kubernetes.started_logins.is_some_and(|old| old != config.registry_logins);
         let has_old_network =
             kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
         let is_outdated = |(unit, flags): &(UnitName, _)| {
@@ -138,7 +140,8 @@ impl NodeStatusProvider {
             !config.digest.is_empty()
                 && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
                     || has_old_network && unit.as_str() == KUBELET
-                    || documents.is_some_and(|own| *own != config.documents.of_unit(unit.as_str())))
+                    || documents.is_some_and(|own| *own != config.documents.of_unit(unit.as_str()))
+                    || has_old_logins && unit.as_str() == muster_types::kubernetes::CONTAINERD)
         };
         let outdated = kubernetes
             .started_flags

@@ -35,13 +35,14 @@ use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{self, KubernetesApiClient};
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceiver};
 use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_messages::node::FetchConfigReply;
 use muster_types::error::chain;
-use muster_types::kubernetes::{API_SERVER, CONTAINERD, ClusterNetwork, KUBELET, PROXY};
+use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
 use tokio::sync::watch;
@@ -135,10 +136,7 @@ impl KubernetesController {
         let (Shared { host, specs, nodes, .. }, status) = (&shared, self.status.clone());
         network_policy::start(host, specs, nodes, status, &mut controllers).await;
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
-        let runtime = shared
-            .host
-            .runs(CONTAINERD)
-            .then(|| self.start_runtime(&shared.host, &mut controllers));
+        let runtime = self.start_runtime(&shared.host, &mut controllers);
         self.status.set_kubernetes_specs(shared.specs.clone());
         self.status.set_kubernetes_waiting(BuiltinKubernetesService::Start, None);
         match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
@@ -146,7 +144,7 @@ impl KubernetesController {
             _ => supervisors.drain().await,
         }
         drop(controllers);
-        if let Some(runtime) = runtime
+        if runtime.is_own
             && let Err(error) = runtime.debug.kill_all().await
         {
             error!(error = chain(&error), "a debug container keeps running until the next start");
@@ -279,7 +277,7 @@ impl KubernetesController {
         Ok((host, spec?))
     }
 
-    /// Starts the care of the images and debug containers of Muster's own containerd.
+    /// Publishes the runtime. For Muster's own containerd, starts the care of its images and debug containers.
     fn start_runtime(
         &self,
         host: &KubernetesHost,
@@ -287,6 +285,9 @@ impl KubernetesController {
     ) -> Arc<ContainerRuntime> {
         let runtime = Arc::new(ContainerRuntime::new(host));
         self.status.set_container_runtime(Arc::clone(&runtime));
+        if !runtime.is_own {
+            return runtime;
+        }
         let cleaned = Arc::clone(&runtime);
         tasks.spawn("runtime", async move { cleaned.clean_up().await });
         let importer = ImageImporter {
@@ -411,6 +412,7 @@ fn spec_without_keys(
         pod_network: PodNetworkSettings::default(),
         documents: muster_types::UnitDocuments::default(),
         keys: KubernetesKeyFiles::default(),
+        registry_logins: RegistryLogins::default(),
     }
 }
 

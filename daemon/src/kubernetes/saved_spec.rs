@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, replace_if_changed};
+use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec};
 use muster_pki::leaf::LeafCertificate;
 use muster_pki::{CertificateDer, Zeroizing};
@@ -39,6 +40,8 @@ struct Record {
     pod_network: PodNetworkSettings,
     #[serde(default)]
     enforces_policies: bool,
+    #[serde(default)]
+    registry_logins: RegistryLogins,
 }
 
 impl SavedSpec {
@@ -56,6 +59,7 @@ impl SavedSpec {
             documents,
             keys,
             pod_network,
+            registry_logins,
             ..
         } = spec;
         let flags = flags.into_iter().map(|(unit, flags)| (unit.to_owned(), flags)).collect();
@@ -71,6 +75,7 @@ impl SavedSpec {
             keys,
             pod_network,
             enforces_policies,
+            registry_logins,
         };
         Ok(replace_if_changed(
             &self.0,
@@ -91,6 +96,7 @@ impl SavedSpec {
             keys: mut texts,
             pod_network,
             enforces_policies,
+            registry_logins,
         } = serde_json::from_slice(&Zeroizing::new(fs::read(&self.0).ok()?)).ok()?;
         let mut keys = KubernetesKeyFiles::default();
         for file in KEYS {
@@ -114,6 +120,7 @@ impl SavedSpec {
             pod_network,
             documents,
             keys,
+            registry_logins,
         };
         (address == own && (client.not_before..client.not_after).contains(&now)).then_some(spec)
     }
@@ -154,7 +161,7 @@ mod tests {
         let flags = [(KUBELET, [("max-pods".to_owned(), "7".to_owned())].into())].into();
         let documents =
             UnitDocuments { kubelet: Some("{}".to_owned()), ..UnitDocuments::default() };
-        let spec = NodeSpec {
+        let mut spec = NodeSpec {
             role: Role::Worker,
             enforces_policies: true,
             keys,
@@ -162,6 +169,7 @@ mod tests {
             documents,
             ..NodeSpec::example()
         };
+        spec.registry_logins = serde_json::from_str(r#"{"a": {"password": "b"}}"#).unwrap();
         let (dir, address) = (tempfile::tempdir().unwrap(), spec.address);
         let saved = SavedSpec::in_directory(dir.path());
         saved.write(spec.clone()).unwrap();

@@ -31,7 +31,7 @@ use tracing::{info, warn};
 
 use super::saved_spec::SavedSpec;
 use super::secondary_address::SecondaryAddressPreference;
-use crate::config::agreed;
+use crate::config::{agreed, registries};
 use crate::health::node_status::NodeStatusProvider;
 use crate::pki::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
 use crate::process::clock;
@@ -128,6 +128,7 @@ impl SpecSource {
         {
             let Ok(before) = agreed::of_files(&fallback.files) else { return };
             let before = before.settings(&self.node.name, self.node.role).kubernetes;
+            spec.registry_logins = registries::logins(&before);
             (spec.flags, spec.pod_network) = (before.flags, before.pod_network);
             spec.enforces_policies = spec.network.enforces_policies(before.network_policy);
             spec.documents = before.documents;
@@ -147,16 +148,9 @@ impl SpecSource {
 
     /// Returns the current spec. Renews the certificates if they are due.
     pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
-        let KubernetesSettings {
-            flags,
-            cert_sans,
-            taints_control_plane,
-            pod_network,
-            network_policy,
-            taints,
-            documents,
-            ..
-        } = self.settings()?;
+        let settings = self.settings()?;
+        let registry_logins = registries::logins(&settings);
+        let KubernetesSettings { flags, cert_sans, pod_network, taints, documents, .. } = settings;
         let address =
             self.node.status.get(|node| node.local_address).ok_or("this node has no address")?;
         let registered =
@@ -209,15 +203,16 @@ impl SpecSource {
             role: self.node.role,
             address,
             secondary_address: self.secondary_address,
-            enforces_policies: network.enforces_policies(network_policy),
+            enforces_policies: network.enforces_policies(settings.network_policy),
             network,
             dns: self.settings.as_ref().map(|settings| settings.dns.server.clone()),
-            is_tainted: taints_control_plane && self.node.role == Role::ControlPlane
+            is_tainted: settings.taints_control_plane && self.node.role == Role::ControlPlane
                 || !taints.is_empty(),
             flags,
             pod_network,
             documents,
             keys,
+            registry_logins,
         })
     }
 

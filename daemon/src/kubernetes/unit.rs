@@ -60,6 +60,7 @@ impl UnitController {
                 self.status.set_started_pod_network(unit.started_pod_network());
             }
             self.status.set_started_documents(name, unit.started_documents());
+            self.status.set_started_logins(unit.started_logins());
             self.status.set_started_version(name, unit.started_version());
             match (was_started, is_started) {
                 (false, true) => unit.start().await?,

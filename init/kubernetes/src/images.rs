@@ -9,6 +9,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
+use crate::cri::{ImageClient, KUBERNETES_NAMESPACE};
 use crate::host::{CONTAINERD_SOCKET, KubernetesHost, RUN_DIR, failed};
 use crate::program;
 
@@ -20,8 +21,8 @@ pub(crate) const IMAGE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Imports the sandbox image if it is missing. kubelet may delete it from a full disk.
 pub(crate) async fn ensure_sandbox_image(host: &KubernetesHost) -> io::Result<()> {
-    let listed = ctr(host, &["list", "--quiet"]).await?;
-    if listed.lines().any(|image| image == SANDBOX_IMAGE) {
+    let containerd = ImageClient::connect(CONTAINERD_SOCKET).await?;
+    if containerd.digests(KUBERNETES_NAMESPACE).await?.contains_key(SANDBOX_IMAGE) {
         return Ok(());
     }
     let program = host.program("catatonit");
@@ -30,13 +31,10 @@ pub(crate) async fn ensure_sandbox_image(host: &KubernetesHost) -> io::Result<()
         fs::write(&path, sandbox_image(&fs::read(program)?)?).map(|()| path)
     });
     let path = written.await?.map_err(failed("build the sandbox image"))?;
-    ctr(host, &["import", &path.to_string_lossy()]).await?;
+    let place = ["--address", CONTAINERD_SOCKET, "--namespace", KUBERNETES_NAMESPACE];
+    let import = ["images", "import", &path.to_string_lossy()];
+    program::run(&host.program("ctr"), &[&place[..], &import].concat()).await?;
     fs::remove_file(path)
-}
-
-async fn ctr(host: &KubernetesHost, arguments: &[&str]) -> io::Result<String> {
-    let common = ["--address", CONTAINERD_SOCKET, "--namespace", "k8s.io", "images"];
-    program::run(&host.program("ctr"), &[&common, arguments].concat()).await
 }
 
 /// Returns an archive in the format of `docker save`. catatonit is statically linked, and `-P` makes it pause.

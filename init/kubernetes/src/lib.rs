@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod balancer;
+mod cri;
 pub mod dns;
 pub mod floating;
 pub mod host;
@@ -17,6 +18,7 @@ pub mod network;
 pub mod policy;
 pub mod preflight;
 mod program;
+pub mod registry_logins;
 pub mod release;
 pub mod release_runtime;
 pub mod removal;

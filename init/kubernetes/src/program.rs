@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_mins(5);
 /// Time for which the version of a program is kept. The file may be a script that starts another one.
 const VERSION_LIFETIME: Duration = Duration::from_secs(30);
 
-/// Variables of `musterd` that containerd and `ctr` get, for their downloads.
+/// Variables of `musterd` that containerd gets, for its downloads.
 pub(crate) fn proxy_variables() -> impl Iterator<Item = (OsString, OsString)> {
     let names = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter();
     names.filter_map(|name| Some((name.into(), std::env::var_os(name)?)))

@@ -13,6 +13,8 @@ use muster_types::{NodeName, Role, UnitDocuments};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use crate::registry_logins::RegistryLogins;
+
 /// The API endpoint of every node. Talos has the same one, so charts that are set up for it work.
 pub const LOCAL_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
@@ -46,6 +48,7 @@ pub struct NodeSpec {
     pub pod_network: PodNetworkSettings,
     pub documents: UnitDocuments,
     pub keys: KubernetesKeyFiles,
+    pub registry_logins: RegistryLogins,
 }
 
 impl NodeSpec {
@@ -178,6 +181,7 @@ impl NodeSpec {
             pod_network: PodNetworkSettings::default(),
             documents: UnitDocuments::default(),
             keys: KubernetesKeyFiles::default(),
+            registry_logins: RegistryLogins::default(),
         }
     }
 

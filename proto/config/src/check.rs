@@ -117,12 +117,25 @@ impl Checker<'_> {
                     checker.section(node, field, path);
                 });
             }
+            (Content::Records { key, fields, max }, Value::Map(pairs)) => {
+                self.size(node.line, pairs, max, path);
+                let shape = Shape::Map(Map::of_record(fields));
+                self.table(pairs, key, path, |checker, node, path| {
+                    checker.node(node, &shape, path);
+                });
+            }
             (Content::Object(check), Value::Map(_)) => {
                 if let Err(message) = check(&object::to_json(node)) {
                     self.problems.add(node.line, path, message);
                 }
             }
-            (Content::Table { .. } | Content::Sections { .. } | Content::Object(_), _) => {
+            (
+                Content::Table { .. }
+                | Content::Sections { .. }
+                | Content::Records { .. }
+                | Content::Object(_),
+                _,
+            ) => {
                 self.wrong_type(node, "a mapping", path);
             }
             (Content::Many { or_one, .. }, _) => {

@@ -26,6 +26,7 @@ use super::manifests::{self, Manifest};
 use super::os::HostConfig;
 use super::patches::Patches;
 use super::problem::{ConfigError, Problems};
+use super::registry_config;
 use super::rules;
 use super::snapshots::SnapshotSchedule;
 use super::telemetry::{self, TelemetrySettings};
@@ -202,6 +203,8 @@ impl ClusterConfig {
         stored: &Self,
         network: Option<&ClusterNetwork>,
     ) -> Result<(), String> {
+        let patches = self.patches.iter().flat_map(|(_, patches)| patches.all());
+        registry_config::check_pairs(patches.map(|patch| &patch.change).chain([&self.base]))?;
         let [new, old] = [self, stored].map(|config| {
             let patches = config.patches.iter().flat_map(|(_, patches)| patches.all());
             let trees = patches.map(|patch| &patch.change).chain([&config.base]);

@@ -28,6 +28,9 @@ pub(super) struct MappingList;
 /// Marker type of a mapping with the patchable fields of the document.
 pub(super) struct PatchMapping;
 
+/// Marker type of a mapping whose values are mappings with the same fields.
+pub(super) struct Records;
+
 /// One field of `node.yaml`: everything but the Rust type of its value.
 #[derive(Debug)]
 pub struct FieldDefinition {
@@ -75,6 +78,12 @@ pub(super) enum Content {
     Sections {
         key: &'static dyn AnyKind,
         field: &'static FieldDefinition,
+        max: usize,
+    },
+    /// See [`Records`]. The paths of the fields begin below a key.
+    Records {
+        key: &'static dyn AnyKind,
+        fields: &'static [&'static FieldDefinition],
         max: usize,
     },
 }
@@ -199,6 +208,10 @@ impl FieldDefinition {
             Content::Sections { key, field, max } => {
                 let (keys, below) = (key.names()[1], field.type_name());
                 format!("mapping of {keys} to `{}` ({below}), at most {max}", field.path)
+            }
+            Content::Records { key, fields, max } => {
+                let paths: Vec<_> = fields.iter().map(|field| field.path).collect();
+                format!("mapping of {} to `{}`, at most {max}", key.names()[1], words(&paths))
             }
         }
     }
@@ -454,6 +467,20 @@ impl Field<MappingList> {
     pub(super) const fn not_empty(mut self, message: &'static str) -> Self {
         self.entry.presence = Presence::Required(message);
         self
+    }
+}
+
+impl Field<Records> {
+    /// A mapping of at most `max` keys, each with a mapping that may have these fields.
+    pub(super) const fn records(
+        path: &'static str,
+        key: &'static Kind<String>,
+        fields: &'static [&'static FieldDefinition],
+        max: usize,
+    ) -> Self {
+        let content = Content::Records { key, fields, max };
+        let entry = FieldDefinition::new(path, content, Presence::Optional(""));
+        Self { entry, read: |_, _| Some(Records) }
     }
 }
 

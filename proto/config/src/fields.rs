@@ -19,6 +19,7 @@ pub(super) mod network_policy;
 pub(super) mod os;
 pub(super) mod patches;
 pub(super) mod pod_network;
+pub(super) mod registries;
 pub(super) mod settings;
 pub(super) mod telemetry;
 
@@ -57,6 +58,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
         dns::ALL,
         pod_network::ALL,
         network_policy::ALL,
+        registries::ALL,
         os::ALL,
         components::ALL,
         api_access::ALL,

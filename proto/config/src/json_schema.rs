@@ -110,6 +110,13 @@ fn value(entry: &FieldDefinition) -> Object<String, Value> {
                 "type": "object", "additionalProperties": section, "maxProperties": max,
             }))
         }
+        Content::Records { fields, max, .. } => {
+            let mut record = mapping(&Map::of_record(fields), Place::Patch);
+            allow_null(&mut record);
+            object(json!({
+                "type": "object", "additionalProperties": record, "maxProperties": max,
+            }))
+        }
         Content::MappingList { .. } | Content::PatchMapping => {
             unreachable!("the shape of {} is not a value", entry.path())
         }

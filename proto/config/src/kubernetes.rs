@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use muster_types::UnitDocuments;
 use muster_types::kubernetes::{
-    API_SERVER, CONTROLLER_MANAGER, ClusterNetwork, CommandLineFlags, KUBELET, SecondarySubnets,
+    API_SERVER, CONTAINERD, CONTROLLER_MANAGER, ClusterNetwork, CommandLineFlags, KUBELET,
+    SecondarySubnets,
 };
 use muster_types::pod_network::PodNetworkSettings;
 
@@ -17,11 +18,13 @@ use super::dns::PodDnsConfig;
 use super::fields::components::{ANNOTATIONS, TAINTS, is_of_kubernetes, unit_of};
 use super::fields::network_policy::ENABLED as NETWORK_POLICY;
 use super::fields::pod_network;
+use super::fields::registries::REGISTRY_CONFIG;
 use super::fields::settings::LABELS;
 use super::fields::{kubernetes as file, kubernetes_settings as settings};
 use super::manifests::{self, Manifest, ManifestSource};
 use super::node_metadata::{NodeTaint, is_kubernetes_label};
 use super::problem::Problems;
+use super::registry_config::RegistryConfigs;
 use super::tree::{YamlNode, child_path};
 
 /// Kubernetes in `node.yaml`.
@@ -80,6 +83,7 @@ pub struct KubernetesSettings {
     pub pod_network: PodNetworkSettings,
     /// URLs of the mirrors of each registry. A registry is a plain file name, and a URL needs no escape in quotes.
     pub mirrors: BTreeMap<String, Vec<String>>,
+    pub registries: RegistryConfigs,
 }
 
 /// Flags that name keys or authorities of Muster, next to those that no document may have. Earlier versions accepted
@@ -241,6 +245,7 @@ impl KubernetesSettings {
                 settings::INLINE_MANIFESTS.path(),
                 settings::MANIFEST_FILES.path(),
                 settings::MIRRORS.path(),
+                REGISTRY_CONFIG.path(),
             ]
             .iter()
             .any(|list| path.starts_with(list))
@@ -265,11 +270,15 @@ impl KubernetesSettings {
             documents: components::documents(tree),
             manifests: manifests::read(tree).map(|(manifest, _)| manifest).collect(),
             mirrors: settings::MIRRORS.find(tree).unwrap_or_default(),
+            registries: RegistryConfigs::read(tree),
         }
     }
 
     /// Returns the unit that must restart for the setting at this path; `None` for one that needs no restart.
     pub fn unit_of(path: &str) -> Option<&'static str> {
+        if RegistryConfigs::is_credential(path) {
+            return Some(CONTAINERD);
+        }
         settings::flag_fields()
             .find(|(_, field)| path.starts_with(field.path()))
             .map(|(unit, _)| unit)
@@ -310,6 +319,7 @@ impl KubernetesSettings {
         for (registry, urls) in &self.mirrors {
             values.insert(child_path(settings::MIRRORS.path(), registry), urls.join(", "));
         }
+        values.extend(self.registries.values());
         for Manifest { setting, source } in &self.manifests {
             let text = match source {
                 ManifestSource::Inline(text) => text.to_string(),

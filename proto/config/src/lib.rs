@@ -41,6 +41,8 @@ mod pattern;
 mod problem;
 mod redact;
 mod registries;
+mod registry_config;
+mod registry_values;
 mod rules;
 mod schema;
 mod secret;
@@ -86,6 +88,8 @@ pub use os::{
 pub use problem::{ConfigError, ConfigProblem};
 pub use redact::redact;
 pub use registries::ANY_REGISTRY;
+pub use registry_config::{RegistryAuth, RegistryConfig, RegistryConfigs};
+pub use registry_values::{DOCKER_HUB, DOCKER_HUB_HOST};
 pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;

@@ -47,7 +47,7 @@ pub(super) const MAX_ANNOTATION: usize = 3072;
 /// Most additional names in the API server's certificate.
 pub(super) const MAX_CERT_SANS: usize = 32;
 
-/// Most registries with mirrors. Each has a file, which is read back at intervals.
+/// Most registries with mirrors, and with credentials or certificates. Each has files, which are read back at intervals.
 pub(super) const MAX_REGISTRIES: usize = 64;
 
 /// Most mirrors of one registry. A pull tries each in turn.

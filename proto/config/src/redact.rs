@@ -7,6 +7,7 @@ use super::fields::CLUSTER_CONFIG;
 use super::fields::components::DROP_INS;
 use super::fields::kubernetes_settings::INLINE_CONTENTS;
 use super::fields::os::ENV;
+use super::fields::registries::{REGISTRY_CONFIG, SKIP_VERIFY};
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};
 use super::fields::telemetry::LOG_TAGS;
 use super::manifests::ManifestSource;
@@ -17,7 +18,8 @@ use super::value::REDACTED;
 use super::write;
 
 /// Returns the files without comments, and without the values that may be secrets: the contents of files,
-/// drop-ins and manifests, the keys among the kernel's parameters, the tags of logs, and what this version does not know.
+/// drop-ins and manifests, the keys among the kernel's parameters, the tags of logs, the credentials and certificates of
+/// registries, and what this version does not know.
 pub fn redact(files: &ConfigFiles) -> ConfigFiles {
     let redacted = files.iter().map(|(name, text)| {
         let root = tree::load(text, &mut Problems::default());
@@ -46,6 +48,9 @@ fn strip(node: &mut YamlNode, known: &Map) {
                     strip(item, of);
                 }
             }
+            (Some(Shape::Value(entry)), _) if entry.path() == REGISTRY_CONFIG.path() => {
+                strip_registries(&mut pair.node);
+            }
             (Some(Shape::Value(entry)), Value::Map(values)) if entry.path() == SYSCTLS.path() => {
                 let secrets = values.iter_mut().filter(|value| is_secret(&value.key));
                 secrets.for_each(|value| value.node = redacted());
@@ -61,6 +66,20 @@ fn strip(node: &mut YamlNode, known: &Map) {
                 if ![FILE_CONTENT.path(), INLINE_CONTENTS.path()].contains(&entry.path()) => {}
             _ => pair.node = redacted(),
         }
+    }
+}
+
+/// Replaces every value but the one switch.
+fn strip_registries(node: &mut YamlNode) {
+    match &mut node.value {
+        Value::Null => {}
+        Value::Map(pairs) => {
+            let is_switch = |key: &str| SKIP_VERIFY.path().rsplit('.').next() == Some(key);
+            for pair in pairs.iter_mut().filter(|pair| !is_switch(&pair.key)) {
+                strip_registries(&mut pair.node);
+            }
+        }
+        Value::Scalar { .. } | Value::Leaf(_) | Value::List(_) => *node = redacted(),
     }
 }
 
@@ -85,6 +104,7 @@ impl NodeSettings {
         for text in self.kubernetes.documents.containerd.values_mut() {
             REDACTED.clone_into(text);
         }
+        self.kubernetes.registries.redact();
         for manifest in &mut self.kubernetes.manifests {
             if let ManifestSource::Inline(text) = &mut manifest.source {
                 *text = REDACTED.into();

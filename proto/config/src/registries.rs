@@ -12,7 +12,7 @@ pub const ANY_REGISTRY: &str = "*";
 const MAX_URL: usize = 512;
 
 /// Returns `HOST[:PORT]` in lower case.
-fn authority(text: &str) -> Option<String> {
+pub(super) fn authority(text: &str) -> Option<String> {
     let HostPort { host, port } = peer(text).ok()?;
     let port = port.map(|port| format!(":{port}")).unwrap_or_default();
     // containerd gives `_` a meaning in the names of its directories.

@@ -35,6 +35,11 @@ impl Map {
         Self::with_patches(fields, &patchable)
     }
 
+    /// The nesting of the fields below a key of [`Content::Records`].
+    pub(super) fn of_record(fields: &[&'static FieldDefinition]) -> Self {
+        Self::with_patches(fields, &[])
+    }
+
     fn with_patches(
         fields: &[&'static FieldDefinition],
         patchable: &[&'static FieldDefinition],
@@ -106,6 +111,7 @@ impl Shape {
             | Content::Many { .. }
             | Content::Object(_)
             | Content::Table { .. }
+            | Content::Records { .. }
             | Content::Sections { .. } => Self::Value(entry),
             Content::MappingList { max } => Self::MappingList { entry, max, of: Map::default() },
             Content::PatchMapping => {

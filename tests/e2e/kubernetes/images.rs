@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
-use muster_tests::lab::Lab;
+use muster_tests::lab::{Lab, LabProcess};
 use muster_tests::machines::{PROGRAMS, prepared};
 use muster_tests::{LabCluster, LabHost, eventually};
 use serde_json::{Value, json};
@@ -49,7 +49,13 @@ fn listed(cluster: &LabCluster, name: &str, which: &str) -> Result<Value> {
 }
 
 /// Waits until a pod of this image has run on a node. `pull`: its policy for pulls.
-fn run_pod(kubectl: &Kubectl, pod: &str, image: &str, node: &str, pull: &str) -> Result<()> {
+pub(super) fn run_pod(
+    kubectl: &Kubectl,
+    pod: &str,
+    image: &str,
+    node: &str,
+    pull: &str,
+) -> Result<()> {
     let place = format!(r#"--overrides={{"spec":{{"nodeName":"{node}"}}}}"#);
     let options = format!("--image-pull-policy={pull} --restart=Never --command -- true");
     kubectl.run(&format!("run {pod} --image={image} {place} {options}"))?.success()?;
@@ -185,6 +191,34 @@ fn a_damaged_archive_next_to_the_programs_changes_no_image(
     Ok(())
 }
 
+/// Starts a registry with these sections of its configuration. Those of a host have the same images.
+pub(super) fn serve_registry(host: &LabHost, name: &str, mut config: Value) -> Result<LabProcess> {
+    config["version"] = "0.1".into();
+    config["storage"] = json!({"filesystem": {"rootdirectory": host.dir().join("registry-data")}});
+    let path = host.dir().join(format!("{name}.yaml"));
+    fs::write(&path, config.to_string())?;
+    let mut serve = host.command("docker-registry");
+    serve.arg("serve").arg(&path);
+    host.spawn(serve, name)
+}
+
+/// Pushes `web:1` and `by-digest:1` with these options of curl. Returns their digest.
+pub(super) fn push(host: &LabHost, url: &str, options: &str) -> Result<String> {
+    let push = format!(
+        r#"send() {{ curl -fsS --noproxy '*' {options} "$@"; }}
+        for name in web by-digest; do
+          for file in layer.tar config.json; do
+            upload=$(send -X POST -w '%header{{location}}' {url}/v2/$name/blobs/uploads/)
+            send -T $file "$upload&digest=sha256:$(sha256sum $file | cut -d' ' -f1)"
+          done
+          send -T oci.json -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' {url}/v2/$name/manifests/1
+        done"#
+    );
+    eventually("the push", || with_image(host, "web", &push))?;
+    let sum = output_of(host.command("sha256sum").arg(host.dir().join("image/oci.json")))?;
+    Ok(format!("sha256:{}", &sum.success()?[..64]))
+}
+
 /// For one node. It finds the registry by a hand-written file, and then by the setting.
 pub(super) fn an_image_is_pulled_from_a_registry(
     lab: &Lab,
@@ -192,26 +226,9 @@ pub(super) fn an_image_is_pulled_from_a_registry(
     kubectl: &Kubectl,
 ) -> Result<()> {
     let host = lab.host("registry")?;
-    let (config, url) = (host.dir().join("config.yaml"), format!("http://{}:5000", host.address()));
-    let storage = json!({"filesystem": {"rootdirectory": host.dir().join("data")}});
-    fs::write(
-        &config,
-        json!({"version": "0.1", "storage": storage, "http": {"addr": ":5000"}}).to_string(),
-    )?;
-    let mut serve = host.command("docker-registry");
-    serve.arg("serve").arg(&config);
-    let _registry = host.spawn(serve, "registry")?;
-    let push = format!(
-        r#"send() {{ curl -fsS --noproxy '*' "$@"; }}
-        for file in layer.tar config.json; do
-          upload=$(send -X POST -w '%header{{location}}' {url}/v2/web/blobs/uploads/)
-          send -T $file "$upload&digest=sha256:$(sha256sum $file | cut -d' ' -f1)"
-        done
-        send -T oci.json -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' {url}/v2/web/manifests/1"#
-    );
-    eventually("the push", || with_image(&host, "web", &push))?;
-    let digest =
-        output_of(host.command("sha256sum").arg(host.dir().join("image/oci.json")))?.success()?;
+    let url = format!("http://{}:5000", host.address());
+    let _registry = serve_registry(&host, "registry", json!({"http": {"addr": ":5000"}}))?;
+    let digest = push(&host, &url, "")?;
 
     let mirror = "/etc/containerd/certs.d/lab.example";
     let hosts = format!("server = \"{url}\"\n[host.\"{url}\"]");
@@ -219,10 +236,7 @@ pub(super) fn an_image_is_pulled_from_a_registry(
     shell(&cluster.node("cp-1").host, &write)?.success()?;
     let name = "lab.example/web:1";
     let pulled = cluster.run(&format!("image pull {name} -o json"))?.json()?;
-    ensure!(
-        field(&pulled, name, "digest") == json!([format!("sha256:{}", &digest[..64])]),
-        "{pulled}"
-    );
+    ensure!(field(&pulled, name, "digest") == json!([digest]), "{pulled}");
     run_pod(kubectl, "pulled", name, "cp-1", "Never")?;
     let error = cluster.run("image pull lab.example/web:2")?.failure(1)?;
     ensure!(
@@ -230,10 +244,7 @@ pub(super) fn an_image_is_pulled_from_a_registry(
         "{error}"
     );
     until_audited(cluster, "pull-image", "web:1 of cp-1")?;
-    debug::a_missing_image_is_pulled(
-        cluster,
-        &format!("lab.example/web@sha256:{}", &digest[..64]),
-    )?;
+    debug::a_missing_image_is_pulled(cluster, &format!("lab.example/by-digest@{digest}"))?;
     the_setting_names_a_mirror(cluster, kubectl, &url)
 }
 

@@ -20,6 +20,7 @@ mod network_policy;
 mod one_node;
 mod other_network;
 mod proxy;
+mod registries;
 mod restore;
 mod rotation;
 mod routed;

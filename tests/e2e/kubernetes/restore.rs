@@ -132,8 +132,8 @@ pub(super) fn a_snapshot_and_its_key_bring_the_workload_and_its_secrets_back(
         ensure!(status["warnings"].as_array().is_some_and(Vec::is_empty), "{status}");
         let units = new.run("services")?.success()?;
         ensure!(units.contains("kubelet") && !units.contains("containerd"), "{units}");
-        new.until_shown("image list", "runs no containerd")?;
-        the_workload_is_served_without_dns(&new, &kubectl)
+        the_workload_is_served_without_dns(&new, &kubectl)?;
+        super::registries::another_runtime_lists_and_pulls(&new)
     });
     Ok(())
 }

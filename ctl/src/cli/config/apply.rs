@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use muster_config::{CLUSTER_CONFIG, ChangeImpact, FieldDefinition, managed_elsewhere, redact};
+use muster_config::{
+    CLUSTER_CONFIG, ChangeImpact, FieldDefinition, RestartTarget, managed_elsewhere, redact,
+};
 use muster_messages::operator::{
     ApplyConfigReply, ApplyConfigRequest, ConfigChange, ConfigChanges, ConfigRevision,
     ConfirmConfigRequest, NodeConfigStatus,
@@ -519,7 +521,12 @@ impl ChangeView {
 
     fn is_live(&self) -> bool {
         let waits = |field: &FieldDefinition| {
-            self.path.starts_with(field.path()) && field.disturbs() != ChangeImpact::Live
+            // For a unit of Kubernetes, `restarts` is more exact than the field.
+            self.path.starts_with(field.path())
+                && !matches!(
+                    field.disturbs(),
+                    ChangeImpact::Live | ChangeImpact::Restart(RestartTarget::Kubernetes(_))
+                )
         };
         self.restarts.is_none() && !CLUSTER_CONFIG.fields().any(waits)
     }

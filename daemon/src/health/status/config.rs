@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use muster_config::{RequiredDevices, SnapshotSchedule, TelemetrySettings};
+use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::{ConfigVersion, UnitDocuments, UnixMillis};
 
@@ -19,6 +20,10 @@ pub struct ConfigStatus {
     pub pod_network: muster_types::pod_network::PodNetworkSettings,
     /// The documents that it has for the units.
     pub documents: UnitDocuments,
+    /// Its credentials for registries.
+    pub registry_logins: RegistryLogins,
+    /// URLs of its mirrors, by registry.
+    pub mirrors: BTreeMap<String, Vec<String>>,
     /// Muster OS has other settings than those that it has booted with.
     pub needs_reboot: bool,
     /// The devices that it requires.

@@ -11,6 +11,7 @@ use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsCounters;
 use muster_kubernetes::network::NetworkPaths;
 use muster_kubernetes::policy::PolicyStatus;
+use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_types::UnitDocuments;
@@ -69,6 +70,8 @@ pub struct KubernetesStatus {
     pub started_pod_network: Option<PodNetworkSettings>,
     /// `None` until the routes are set.
     pub paths: Option<Arc<NetworkPaths>>,
+    /// The credentials that containerd was started with; `None` before its first start.
+    pub started_logins: Option<RegistryLogins>,
     /// The version that each unit was started with; `None` before its first start.
     pub versions: BTreeMap<UnitName, Option<ProgramVersion>>,
     /// On a control-plane node: the holders of the disruption slot that must be drained.
@@ -145,6 +148,12 @@ impl StatusWriter {
     pub fn set_started_documents(&self, unit: UnitName, documents: Option<UnitDocuments>) {
         let Some(documents) = documents else { return };
         self.set(|node| node.kubernetes.started_documents.entry(unit).or_default(), documents);
+    }
+
+    pub fn set_started_logins(&self, logins: Option<RegistryLogins>) {
+        if logins.is_some() {
+            self.set(|node| &mut node.kubernetes.started_logins, logins);
+        }
     }
 
     pub fn set_started_version(&self, unit: UnitName, version: Option<ProgramVersion>) {

@@ -5,7 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use muster_init::releases::{ReleaseError, ReleaseStore};
-use muster_kubernetes::runtime::{ArchiveDigest, ContainerImage, ContainerRuntime, UploadChunk};
+use muster_kubernetes::runtime::{
+    ArchiveDigest, ContainerImage, ContainerRuntime, ImageReference, UploadChunk,
+};
 use muster_messages::operator as wire;
 use muster_release::SignedManifest;
 use muster_types::error::chain;
@@ -15,15 +17,26 @@ use tonic::Status;
 
 use super::NodeCalls;
 use super::reply::blocking;
+use crate::config::registries;
 use crate::health::status::NodeStatus;
 use crate::releases::manifest_of_images;
 
 impl NodeCalls {
-    pub(super) fn runtime(&self) -> Result<Arc<ContainerRuntime>, Status> {
+    fn any_runtime(&self) -> Result<Arc<ContainerRuntime>, Status> {
         self.status.status.get(|node| node.kubernetes.runtime.clone()).ok_or_else(|| {
             Status::failed_precondition(
                 "Muster runs no containerd on it; see what it waits for in `musterctl status`, and \
                  machine.kubernetes in its node.yaml",
+            )
+        })
+    }
+
+    /// Returns Muster's own containerd.
+    pub(super) fn runtime(&self) -> Result<Arc<ContainerRuntime>, Status> {
+        Some(self.any_runtime()?).filter(|runtime| runtime.is_own).ok_or_else(|| {
+            Status::failed_precondition(
+                "Muster runs no containerd on it; with machine.kubernetes.criSocket, only \
+                 `image list` and `image pull` work",
             )
         })
     }
@@ -33,8 +46,10 @@ impl NodeCalls {
         _: wire::ListImagesRequest,
     ) -> Result<wire::ImagesReply, Status> {
         // Before the images: an archive that is imported meanwhile must not be absent from both lists.
-        let missing_archives = self.missing_archives().await?;
-        let listed = reply(self.runtime()?.images.list().await)?;
+        let runtime = self.any_runtime()?;
+        let missing_archives =
+            if runtime.is_own { self.missing_archives().await? } else { Vec::new() };
+        let listed = reply(Box::pin(runtime.images.list()).await)?;
         Ok(wire::ImagesReply { missing_archives, ..listed })
     }
 
@@ -55,8 +70,15 @@ impl NodeCalls {
         &self,
         request: wire::PullImageRequest,
     ) -> Result<wire::ImagesReply, Status> {
-        let name = request.image.parse().map_err(Status::invalid_argument)?;
-        reply(Box::pin(self.runtime()?.images.pull(&name)).await.map(|image| vec![image]))
+        let name: ImageReference = request.image.parse().map_err(Status::invalid_argument)?;
+        let runtime = self.any_runtime()?;
+        let (logins, mut mirrors) = (self.status.status)
+            .get(|node| (node.config.registry_logins.clone(), node.config.mirrors.clone()));
+        // Another runtime may send a login to any host.
+        mirrors.retain(|_, _| runtime.is_own);
+        let hosts = registries::hosts_of(name.registry(), &mirrors);
+        let logins: Vec<_> = hosts.iter().filter_map(|host| logins.get(host)).collect();
+        reply(Box::pin(runtime.images.pull(&name, &logins)).await.map(|image| vec![image]))
     }
 
     pub(super) async fn upload_image_chunk(

@@ -1,41 +1,25 @@
-//! HTTP client for one server of Kubernetes. Objects are JSON values, so one client serves every version.
+//! Calls to one server of Kubernetes, through `kube`. Objects are JSON values, so one client serves every version.
 
-use std::io;
+use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, iter};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use kube::core::Status;
 use muster_types::text::sanitize;
-use rustls::crypto::ring::default_provider;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_util::either::Either;
 
-use crate::spec::{API_SERVER_NAME, KeyFile, KubernetesKeyFiles, LOCAL_ENDPOINT, SpecReceiver};
+use super::transport::{PAGE, Patience, Server};
+use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
 
-/// Time limit for the head of a reply, and again for its body.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// A call waits this long for a busy server. Its caller reports a longer overload.
+const PATIENCE: Patience = Patience(Duration::from_secs(15));
 
-/// Objects in one page of a list.
-const PAGE: usize = 100;
-
-/// Largest object as JSON, in bytes. etcd stores at most 1.5 MiB.
-pub(super) const MAX_OBJECT: usize = 16 << 20;
-
-/// Largest reply, in bytes: a page of the largest objects that etcd stores.
-const MAX_REPLY: usize = PAGE * (2 << 20);
+/// For calls whose refusal is their result.
+const NO_PATIENCE: Patience = Patience(Duration::ZERO);
 
 /// Error of a call. Its text has the cause.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +31,7 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    pub(super) fn no_answer(why: impl std::fmt::Display) -> Self {
+    pub(super) fn no_answer(why: impl fmt::Display) -> Self {
         Self::NoAnswer(why.to_string())
     }
 
@@ -62,6 +46,19 @@ impl ApiError {
     }
 }
 
+impl From<kube::Error> for ApiError {
+    fn from(error: kube::Error) -> Self {
+        if let kube::Error::Api(status) = &error {
+            let code = StatusCode::from_u16(status.code);
+            let message = reason(status);
+            return Self::Refused { status: code.unwrap_or(StatusCode::BAD_GATEWAY), message };
+        }
+        // The errors above the first cause only name layers of the client.
+        let first: &dyn Error = &error;
+        Self::no_answer(iter::successors(Some(first), |&e| e.source()).last().unwrap_or(first))
+    }
+}
+
 /// The kind of a change.
 #[derive(Debug, Clone, Copy)]
 pub enum WriteVerb {
@@ -73,21 +70,17 @@ pub enum WriteVerb {
     Delete,
 }
 
-/// A client. It keeps one connection, and opens another when its certificate is renewed.
-#[derive(Debug)]
+/// A client. It keeps its connection, and opens another when its certificate or the authorities change.
 pub struct KubernetesApiClient {
-    address: SocketAddr,
-    /// The name of the server, and this client's certificate. `None` for plain HTTP.
-    tls: Option<(&'static str, KeyFile)>,
-    specs: SpecReceiver,
-    idle: Option<Connection>,
+    server: Server,
+    /// Made at the first call, because it starts a task.
+    client: Option<kube::Client>,
 }
 
-/// A connection. Dropping it closes it.
-#[derive(Debug)]
-pub(super) struct Connection {
-    sender: SendRequest<Full<Bytes>>,
-    _driver: JoinSet<hyper::Result<()>>,
+impl fmt::Debug for KubernetesApiClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KubernetesApiClient").field("server", &self.server).finish_non_exhaustive()
+    }
 }
 
 impl KubernetesApiClient {
@@ -101,23 +94,31 @@ impl KubernetesApiClient {
         address: SocketAddr,
         tls: Option<(&'static str, KeyFile)>,
     ) -> Self {
-        Self { address, tls, specs: specs.clone(), idle: None }
+        Self { server: Server { address, tls, specs: specs.clone() }, client: None }
+    }
+
+    pub(super) fn kube(&mut self) -> kube::Client {
+        self.client.get_or_insert_with(|| self.server.clone().into_client()).clone()
+    }
+
+    pub(super) fn specs(&self) -> SpecReceiver {
+        self.server.specs.clone()
     }
 
     /// Asks a health endpoint.
     pub(crate) async fn probe(&mut self, path: &str, limit: Duration) -> Result<(), ApiError> {
-        let answer = timeout(limit, self.call(path, None)).await;
+        let answer = timeout(limit, self.call(path, None, NO_PATIENCE)).await;
         answer.map_err(|_| ApiError::no_answer(format!("no answer within {limit:?}")))?.map(drop)
     }
 
     /// Reads the server's metrics, in the text format of Prometheus.
     pub(crate) async fn metrics(&mut self) -> Result<Bytes, ApiError> {
-        self.call("/metrics", None).await
+        self.call("/metrics", None, NO_PATIENCE).await.map(Bytes::from)
     }
 
     /// Reads an object.
     pub async fn get(&mut self, path: &str) -> Result<Value, ApiError> {
-        serde_json::from_slice(&self.call(path, None).await?).map_err(ApiError::no_answer)
+        serde_json::from_str(&self.call(path, None, PATIENCE).await?).map_err(ApiError::no_answer)
     }
 
     /// Passes each object of a collection to `each`. Returns the resource version of the list.
@@ -145,7 +146,13 @@ impl KubernetesApiClient {
         path: &str,
         body: &Value,
     ) -> Result<(), ApiError> {
-        self.call(path, Some((verb, &body.to_string()))).await.map(drop)
+        self.call(path, Some((verb, &body.to_string())), PATIENCE).await.map(drop)
+    }
+
+    /// Asks for an eviction. A budget refuses with the status of a busy server, and must not hold up other pods.
+    pub(super) async fn evict(&mut self, path: &str, eviction: &Value) -> Result<(), ApiError> {
+        let change = (WriteVerb::Create, &*eviction.to_string());
+        self.call(path, Some(change), NO_PATIENCE).await.map(drop)
     }
 
     /// Like [`Self::change`], with the body as text. Returns the object as it is stored.
@@ -155,98 +162,23 @@ impl KubernetesApiClient {
         path: &str,
         body: &str,
     ) -> Result<Value, ApiError> {
-        serde_json::from_slice(&self.call(path, Some((verb, body))).await?)
+        serde_json::from_str(&self.call(path, Some((verb, body)), PATIENCE).await?)
             .map_err(ApiError::no_answer)
     }
 
-    pub(super) async fn call(
+    async fn call(
         &mut self,
         path: &str,
         change: Option<(WriteVerb, &str)>,
-    ) -> Result<Bytes, ApiError> {
-        let (body, connection) = self.open(path, change).await?;
-        let body = read(body).await?;
-        self.idle = Some(connection);
-        Ok(body)
-    }
-
-    /// Sends a request. Returns the body of a successful reply, and the connection that it arrives on.
-    pub(super) async fn open(
-        &mut self,
-        path: &str,
-        change: Option<(WriteVerb, &str)>,
-    ) -> Result<(Incoming, Connection), ApiError> {
-        let request = request(self.address, path, change).map_err(ApiError::no_answer)?;
-        let exchange = async {
-            let is_current = !self.specs.has_changed().unwrap_or_default();
-            // The server may have closed it meanwhile.
-            if let Some(mut idle) = self.idle.take().filter(|_| is_current)
-                && idle.sender.ready().await.is_ok()
-                && let Ok(reply) = idle.sender.send_request(request.clone()).await
-            {
-                return Ok((reply, idle));
-            }
-            let mut new = self.connect().await?;
-            Ok::<_, io::Error>((
-                new.sender.send_request(request).await.map_err(io::Error::other)?,
-                new,
-            ))
-        };
-        let exchanged = timeout(TIMEOUT, Box::pin(exchange)).await.map_err(ApiError::no_answer)?;
-        let (reply, connection) = exchanged.map_err(ApiError::no_answer)?;
-        let status = reply.status();
-        if status.is_success() {
-            return Ok((reply.into_body(), connection));
-        }
-        let message = reason(&read(reply.into_body()).await?);
-        self.idle = Some(connection);
-        Err(ApiError::Refused { status, message })
-    }
-
-    async fn connect(&mut self) -> io::Result<Connection> {
-        let spec = Arc::clone(&self.specs.borrow_and_update());
-        let tcp = TcpStream::connect(self.address).await?;
-        tcp.set_nodelay(true)?;
-        let stream = match self.tls {
-            None => Either::Left(tcp),
-            Some((name, user)) => {
-                let name = ServerName::try_from(name).map_err(io::Error::other)?;
-                let connector = connector(&spec.keys, user).map_err(io::Error::other)?;
-                Either::Right(connector.connect(name, tcp).await?)
-            }
-        };
-        let (sender, connection) =
-            handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        let mut driver = JoinSet::new();
-        driver.spawn(connection);
-        Ok(Connection { sender, _driver: driver })
+        patience: Patience,
+    ) -> Result<String, ApiError> {
+        let mut request = request(path, change).map_err(ApiError::no_answer)?;
+        request.extensions_mut().insert(patience);
+        Ok(Box::pin(self.kube().request_text(request)).await?)
     }
 }
 
-fn connector(
-    keys: &KubernetesKeyFiles,
-    user: KeyFile,
-) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
-    let mut roots = RootCertStore::empty();
-    for authority in CertificateDer::pem_slice_iter(keys.get(KeyFile::Authority).as_bytes()) {
-        roots.add(authority?)?;
-    }
-    let own = keys.get(user).as_bytes();
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(
-            vec![CertificateDer::from_pem_slice(own)?],
-            PrivateKeyDer::from_pem_slice(own)?,
-        )?;
-    Ok(Arc::new(config).into())
-}
-
-fn request(
-    host: SocketAddr,
-    path: &str,
-    change: Option<(WriteVerb, &str)>,
-) -> hyper::http::Result<Request<Full<Bytes>>> {
+fn request(path: &str, change: Option<(WriteVerb, &str)>) -> hyper::http::Result<Request<Vec<u8>>> {
     let (method, content_type, query) = match change.map(|(verb, _)| verb) {
         None => (Method::GET, "application/json", ""),
         Some(WriteVerb::Create) => (Method::POST, "application/json", ""),
@@ -259,31 +191,25 @@ fn request(
     Request::builder()
         .method(method)
         .uri(format!("{path}{query}"))
-        .header(header::HOST, host.to_string())
-        .header(header::USER_AGENT, concat!("musterd/", env!("CARGO_PKG_VERSION")))
         .header(header::CONTENT_TYPE, content_type)
         .body(change.map(|(_, body)| body.to_owned()).unwrap_or_default().into())
 }
 
-async fn read(body: Incoming) -> Result<Bytes, ApiError> {
-    let read = timeout(TIMEOUT, Limited::new(body, MAX_REPLY).collect()).await;
-    Ok(read.map_err(ApiError::no_answer)?.map_err(ApiError::no_answer)?.to_bytes())
+/// Returns the reason of a refusal: the failed checks of a health endpoint, or the messages of a `Status`.
+fn reason(status: &Status) -> String {
+    let lines = status.message.lines();
+    let mut parts: Vec<_> =
+        lines.filter_map(|line| line.strip_prefix("[-]")?.split(':').next()).collect();
+    if parts.is_empty() {
+        let causes = status.details.iter().flat_map(|details| &details.causes);
+        let messages = iter::once(&status.message).chain(causes.map(|cause| &cause.message));
+        parts.extend(messages.map(|message| message.trim_end_matches('.')));
+        parts.retain(|message| !message.is_empty());
+    }
+    sanitize(&parts.join("; "))
 }
 
-/// Returns the reason of a refusal: the messages of a `Status`, or the failed checks of a health endpoint.
-fn reason(body: &[u8]) -> String {
-    let status: Value = serde_json::from_slice(body).unwrap_or_default();
-    let body = String::from_utf8_lossy(body);
-    let messages = [&status].into_iter().chain(items(&status["details"]["causes"]));
-    let checks = body.lines().filter_map(|line| line.strip_prefix("[-]")?.split(':').next());
-    let parts: Vec<_> = messages
-        .filter_map(|part| Some(part["message"].as_str()?.trim_end_matches('.')))
-        .chain(checks)
-        .collect();
-    if parts.is_empty() { sanitize(body.trim()) } else { sanitize(&parts.join("; ")) }
-}
-
-pub(super) fn with_query(path: &str, query: &str) -> String {
+fn with_query(path: &str, query: &str) -> String {
     format!("{path}{}{query}", if path.contains('?') { '&' } else { '?' })
 }
 

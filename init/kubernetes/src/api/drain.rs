@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_types::NodeName;
 use serde_json::{Value, json};
 
-use super::client::{ApiError, KubernetesApiClient, WriteVerb, items, text};
+use super::client::{ApiError, KubernetesApiClient, items, text};
 use super::drain_plan::{DrainedPod, PodTreatment, exceeded_budget};
 use super::nodes;
 
@@ -82,7 +82,7 @@ async fn evict(
             "deleteOptions": {"preconditions": {"uid": uid}, "dryRun": stays.and(Some(["All"]))},
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
-        match (client.change(WriteVerb::Create, &path, &eviction).await, stays) {
+        match (client.evict(&path, &eviction).await, stays) {
             (Ok(()), Some(reason)) => staying.push(format!("{pod} {reason}")),
             (Ok(()), None) => stopping.push(format!("{pod} is stopping")),
             (Err(error), _) if error.is_not_found() => {}

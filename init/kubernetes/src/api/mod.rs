@@ -10,6 +10,9 @@ pub mod node_extras;
 pub mod nodes;
 pub mod rbac;
 pub mod secrets;
+#[cfg(test)]
+mod tests;
+mod transport;
 pub mod watch;
 
 pub use client::{ApiError, KubernetesApiClient, WriteVerb};

@@ -1,24 +1,30 @@
-//! A local copy of a collection, kept by list and watch
+//! A local copy of a collection, kept by the watcher of `kube`. It lists once, and resumes its watch after an error
 //! (<https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes>).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
-use http_body_util::BodyExt as _;
-use muster_types::error::chain;
+use futures::StreamExt as _;
+use kube::core::{DynamicResourceScope, ObjectMeta};
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Resource};
+use muster_types::backoff::Backoff;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use super::client::{ApiError, KubernetesApiClient, MAX_OBJECT, text, with_query};
+use super::client::{ApiError, KubernetesApiClient, text};
+use super::transport::PAGE;
 
-/// Time after which the server ends a watch. One that is silent for twice as long is dead.
-const WATCH_TIME: Duration = Duration::from_mins(2);
+/// Seconds after which the server ends a watch. One that is silent for longer is dead.
+const WATCH_SECONDS: u32 = 120;
 
-/// Shortest delay between two lists or watches. Up to as much again is added at random.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Time from a failed attempt to the next. Up to as much again is added at random. Policies and names of services are
+/// stale meanwhile, so it stays short.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(4));
 
 /// Objects by namespace and name.
 pub type WatchedObjects<T> = BTreeMap<(String, String), T>;
@@ -37,73 +43,171 @@ pub trait WatchedResource: PartialEq + Sized {
 
 /// Keeps the cache current. Never returns.
 pub async fn run<T: WatchedResource>(mut client: KubernetesApiClient, cache: &WatchCache<T>) {
-    for path in T::PATHS.iter().cycle() {
+    let config = watcher::Config::default().timeout(WATCH_SECONDS).page_size(PAGE);
+    let (mut paths, mut specs) = (T::PATHS.iter().cycle().peekable(), client.specs());
+    let mut failures = 0;
+    while let Some(&&path) = paths.peek() {
+        let mut events =
+            watcher(Api::<Object>::all_with(client.kube(), &path), config.clone()).boxed();
+        let mut listed = WatchedObjects::new();
         loop {
-            let Err(error) = follow(&mut client, path, cache).await;
-            debug!(path, error = chain(&error), "watch ended");
-            sleep(RETRY_DELAY.mul_f64(1.0 + rand::random::<f64>())).await;
-            if error.is_not_found() {
+            let begun = Instant::now();
+            specs.mark_unchanged();
+            let Some(next) = events.next().await else { break };
+            // A list that succeeds does not count: its watch may fail each time.
+            if begun.elapsed() > RETRY.max || matches!(next, Ok(Event::Apply(_) | Event::Delete(_)))
+            {
+                failures = 0;
+            }
+            let Err(error) = next.map(|event| update(event, &mut listed, cache)) else { continue };
+            let (recovery, why) = Recovery::after(error);
+            debug!(path, ?recovery, why, "a watch failed");
+            let delay = RETRY.delay(failures).mul_f64(1.0 + rand::random::<f64>());
+            failures = failures.saturating_add(1);
+            tokio::select! {
+                () = sleep_until(begun + delay) => {}
+                // It may have the certificate that was missing.
+                Ok(()) = specs.changed() => {}
+            }
+            if recovery == Recovery::NextPath {
+                paths.next();
+            }
+            if recovery != Recovery::Resume {
                 break;
             }
         }
     }
 }
 
-async fn follow<T: WatchedResource>(
-    client: &mut KubernetesApiClient,
-    path: &str,
-    cache: &WatchCache<T>,
-) -> Result<Infallible, ApiError> {
-    let mut all = WatchedObjects::new();
-    let mut version =
-        client.list(path, |object| drop(all.insert(key(object), T::read(object)))).await?;
-    cache.send_replace(Some(all));
-    loop {
-        let seconds = WATCH_TIME.as_secs();
-        let query = format!(
-            "watch=true&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}"
-        );
-        let (mut body, _connection) = client.open(&with_query(path, &query), None).await?;
-        let mut line = Vec::new();
-        while let Some(frame) =
-            timeout(2 * WATCH_TIME, body.frame()).await.map_err(ApiError::no_answer)?
-        {
-            let data = frame.map_err(ApiError::no_answer)?.into_data().unwrap_or_default();
-            for piece in data.split_inclusive(|byte| *byte == b'\n') {
-                line.extend_from_slice(piece);
-                if line.len() > MAX_OBJECT {
-                    return Err(ApiError::no_answer("an event is too large"));
-                }
-                if line.ends_with(b"\n") {
-                    version = apply(&std::mem::take(&mut line), cache)?;
-                }
-            }
-        }
-        sleep(RETRY_DELAY).await;
+/// The step after an error of a watcher.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Recovery {
+    /// The watcher repeats its request: a watch continues at its last event.
+    Resume,
+    /// A new watcher lists again. The old one would repeat its request forever, or skip an event.
+    List,
+    /// The server lacks this version of the API.
+    NextPath,
+}
+
+impl Recovery {
+    /// Returns the step, and the error as text.
+    fn after(error: watcher::Error) -> (Self, String) {
+        use watcher::Error::{
+            InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed,
+        };
+        let (is_event, cause) = match error {
+            InitialListFailed(cause) | WatchStartFailed(cause) => (false, cause),
+            WatchFailed(cause) => (true, cause),
+            WatchError(status) => (true, kube::Error::Api(status)),
+            NoResourceVersion => return (Self::List, error.to_string()),
+        };
+        let recovery = match &cause {
+            kube::Error::Api(status) => match status.code {
+                404 => Self::NextPath,
+                // The version is too old for the server, or too new.
+                410 | 504 => Self::List,
+                code if is_event && code != 429 => Self::List,
+                _ => Self::Resume,
+            },
+            kube::Error::SerdeError(_) => Self::List,
+            _ => Self::Resume,
+        };
+        (recovery, ApiError::from(cause).to_string())
     }
 }
 
-/// Applies one event and returns its resource version.
-pub(crate) fn apply<T: WatchedResource>(
-    event: &[u8],
+/// Applies an event. Readers see a list only when it is complete.
+fn update<T: WatchedResource>(
+    event: Event<Object>,
+    listed: &mut WatchedObjects<T>,
     cache: &WatchCache<T>,
-) -> Result<String, ApiError> {
-    let event: Value = serde_json::from_slice(event).map_err(ApiError::no_answer)?;
-    let object = &event["object"];
-    match text(&event["type"]) {
-        "ADDED" | "MODIFIED" => cache.send_if_modified(|all| {
-            let (all, key, new) = (all.get_or_insert_default(), key(object), T::read(object));
-            let differs = all.get(&key) != Some(&new);
-            all.insert(key, new);
-            differs
-        }),
-        "DELETED" => {
-            cache.send_if_modified(|all| all.get_or_insert_default().remove(&key(object)).is_some())
+) {
+    match event {
+        Event::Init => listed.clear(),
+        Event::InitApply(Object { json, .. }) => drop(listed.insert(key(&json), T::read(&json))),
+        Event::InitDone => drop(cache.send_replace(Some(std::mem::take(listed)))),
+        Event::Apply(Object { json, .. }) => {
+            let (key, new) = (key(&json), T::read(&json));
+            cache.send_if_modified(|all| {
+                let all = all.get_or_insert_default();
+                let differs = all.get(&key) != Some(&new);
+                all.insert(key, new);
+                differs
+            });
         }
-        "BOOKMARK" => false,
-        _ => return Err(ApiError::no_answer("the server cannot continue the watch")),
+        Event::Delete(Object { json, .. }) => {
+            cache.send_if_modified(|all| all.get_or_insert_default().remove(&key(&json)).is_some());
+        }
+    }
+}
+
+/// Applies one line of a watch, for tests.
+#[cfg(test)]
+pub(crate) fn apply<T: WatchedResource>(
+    line: &[u8],
+    cache: &WatchCache<T>,
+) -> Result<(), ApiError> {
+    use kube::core::WatchEvent::{Added, Bookmark, Deleted, Error, Modified};
+    let event = match serde_json::from_slice(line).map_err(ApiError::no_answer)? {
+        Added(object) | Modified(object) => Event::Apply(object),
+        Deleted(object) => Event::Delete(object),
+        Bookmark(_) => return Ok(()),
+        Error(status) => return Err(kube::Error::Api(status).into()),
     };
-    Ok(text(&object["metadata"]["resourceVersion"]).to_owned())
+    update(event, &mut WatchedObjects::new(), cache);
+    Ok(())
+}
+
+/// An object of any kind and version. The types of `k8s-openapi` are those of one version of Kubernetes.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(from = "Value")]
+struct Object {
+    /// Has only the resource version.
+    meta: ObjectMeta,
+    json: Value,
+}
+
+impl From<Value> for Object {
+    fn from(json: Value) -> Self {
+        let resource_version = json["metadata"]["resourceVersion"].as_str().map(str::to_owned);
+        Self { meta: ObjectMeta { resource_version, ..ObjectMeta::default() }, json }
+    }
+}
+
+/// A collection is known by its path alone.
+impl Resource for Object {
+    type DynamicType = &'static str;
+    type Scope = DynamicResourceScope;
+
+    fn url_path(path: &&'static str, _: Option<&str>) -> String {
+        // `kube` appends a `?`. After a selector that becomes a parameter of its own, which servers ignore.
+        if path.contains('?') { format!("{path}&") } else { (*path).to_owned() }
+    }
+
+    fn kind<'a>(_: &'a &'static str) -> Cow<'a, str> {
+        Cow::default()
+    }
+
+    fn group<'a>(_: &'a &'static str) -> Cow<'a, str> {
+        Cow::default()
+    }
+
+    fn version<'a>(_: &'a &'static str) -> Cow<'a, str> {
+        Cow::default()
+    }
+
+    fn plural<'a>(_: &'a &'static str) -> Cow<'a, str> {
+        Cow::default()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.meta
+    }
 }
 
 pub(super) fn key(object: &Value) -> (String, String) {

@@ -1,4 +1,4 @@
-//! Runs of `ctr` against this node's containerd. Images and registries decide what it prints, so that is bounded.
+//! Runs of `ctr` against this node's containerd. Images decide what it prints, so that is bounded.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,13 +14,10 @@ use tokio::time::timeout;
 use crate::host::{CONTAINERD_SOCKET, KubernetesHost, failed};
 use crate::program;
 
-/// The namespace of containerd that kubelet uses.
-pub(super) const KUBERNETES: &str = "k8s.io";
-
 /// Time limit of a run that only asks containerd, or removes something.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes of output: a list of some ten thousand images.
+/// Bytes of output: a list of some ten thousand ids.
 const MAX_OUTPUT: usize = 16 << 20;
 
 /// Bytes that are kept of the end of the errors.

@@ -17,11 +17,12 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
-use super::ctr::{Ctr, KUBERNETES};
+use super::ctr::Ctr;
 use super::images::ImageStore;
 use super::reference::ImageReference;
 use super::terminal::{PseudoTerminal, TerminalSize};
 use super::uploads::Reserve;
+use crate::cri::KUBERNETES_NAMESPACE;
 use crate::host::{KubernetesHost, RUN_DIR, failed, make_directory};
 use crate::program;
 
@@ -149,7 +150,7 @@ impl Drop for Registration {
 impl DebugContainers {
     pub(super) fn new(host: &KubernetesHost, images: &Arc<ImageStore>) -> Self {
         Self {
-            ctr: Ctr::new(host, KUBERNETES),
+            ctr: Ctr::new(host, KUBERNETES_NAMESPACE),
             runc: host.program("runc"),
             images: Arc::clone(images),
             sessions: Mutex::default(),
@@ -209,9 +210,9 @@ impl DebugContainers {
         events: &Events,
     ) -> io::Result<i32> {
         let image = &request.image;
-        if self.images.list().await?.iter().all(|known| known.name != image.as_str()) {
+        if !self.images.has(image).await? {
             events.send(Ok(DebugEvent::Pulling(image.clone()))).await.ok();
-            self.images.pull_within(image, Reserve::Least).await?;
+            self.images.pull_within(image, &[], Reserve::Least).await?;
         }
         let directory = directory().join(id);
         make_directory(&directory, (0, 0), 0o700)?;
@@ -287,7 +288,7 @@ impl DebugContainers {
 
     /// Kills their processes. It goes through runc, so it works while containerd is stopped.
     async fn kill_abandoned(&self) -> io::Result<()> {
-        let root = format!("{RUN_DIR}/runc/{KUBERNETES}");
+        let root = format!("{RUN_DIR}/runc/{KUBERNETES_NAMESPACE}");
         let mut result = Ok(());
         for id in self.abandoned(entries(Path::new(&root))) {
             let killed =

@@ -2,7 +2,6 @@
 
 use muster_fuzz::{FuzzVerdict, refused, target};
 
-use super::images::parse_list;
 use super::reference::ImageReference;
 
 #[test]
@@ -10,7 +9,6 @@ fn image_name() {
     let seeds = ["busybox", "10.0.0.1:5000/team/web:1.2"];
     target("image_name").seeds(seeds.map(|seed| seed.as_bytes().to_vec())).run(|bytes| {
         let text = String::from_utf8_lossy(bytes);
-        assert!(parse_list(&text).len() <= text.lines().count());
         match text.parse::<ImageReference>() {
             Ok(name) => {
                 assert!(name.as_str().starts_with(|c: char| c.is_ascii_alphanumeric()), "{name}");

@@ -1,31 +1,38 @@
 //! The images of this node: list, pull and import.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use muster_types::kubernetes::{IMPORT_TIMEOUT, PULL_TIMEOUT};
-use muster_types::text::{quoted, sanitize, sanitize_within};
+use muster_types::text::quoted;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::info;
 
-use super::ctr::{Ctr, KUBERNETES, finish};
-use super::reference::{ImageReference, is_digest};
+use super::ctr::{Ctr, finish};
+use super::listing::{ContainerImage, by_name};
+use super::reference::ImageReference;
 use super::uploads::{ArchiveDigest, Reserve, UploadChunk, Uploads, usable_space};
-use crate::host::{KubernetesHost, REGISTRY_CONFIG_DIR, failed};
+use crate::cri::{ImageClient, KUBERNETES_NAMESPACE};
+use crate::host::{KubernetesHost, failed};
 use crate::images::SANDBOX_IMAGE;
-use crate::program::proxy_variables;
+use crate::registry_logins::RegistryLogin;
 
-/// The namespace of containerd in which an image is tried.
+/// The namespace of containerd in which an archive is tried.
 const TRIAL: &str = "muster-import";
 
-/// Lists at a time. Others wait: each is a process, and every reader may ask for one.
+/// Lists at a time. Others wait: each may take megabytes, and every reader may ask for one.
 const MAX_LISTS: usize = 2;
+
+/// Time for the runtime to learn of imported images from containerd's events, and the interval at which it is asked.
+const NOTICE_TIME: Duration = Duration::from_secs(5);
+const NOTICE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which the free space is checked while an image is unpacked.
 const DISK_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,20 +40,8 @@ const DISK_INTERVAL: Duration = Duration::from_millis(500);
 /// Images that one run of `ctr` removes. Their names are its arguments.
 const MAX_REMOVED: usize = 100;
 
-/// Bytes of a digest as text: one of SHA-512.
-const MAX_DIGEST: usize = 135;
-
 /// Interval at which abandoned uploads and trials are removed.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
-
-/// An image under one of its names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ContainerImage {
-    pub name: String,
-    pub digest: String,
-    /// Bytes, as `ctr` has rounded them; 0 if unknown.
-    pub size: u64,
-}
 
 /// The treatment of an image whose name is in an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +54,9 @@ pub enum ImageOverwritePolicy {
 /// The images that kubelet can use.
 #[derive(Debug)]
 pub struct ImageStore {
+    socket: String,
+    /// The socket is that of Muster's containerd.
+    is_own: bool,
     ctr: Ctr,
     trial: Ctr,
     uploads: Arc<Mutex<Uploads>>,
@@ -71,7 +69,9 @@ pub struct ImageStore {
 impl ImageStore {
     pub(super) fn new(host: &KubernetesHost) -> Self {
         Self {
-            ctr: Ctr::new(host, KUBERNETES),
+            socket: host.runtime_socket(),
+            is_own: host.cri_socket.is_none(),
+            ctr: Ctr::new(host, KUBERNETES_NAMESPACE),
             trial: Ctr::new(host, TRIAL),
             uploads: Arc::new(Mutex::new(Uploads::new(&host.state_dir))),
             has_trial: true.into(),
@@ -80,22 +80,42 @@ impl ImageStore {
         }
     }
 
-    /// Returns the images by their names. containerd also lists each under its id.
-    pub async fn list(&self) -> io::Result<Vec<ContainerImage>> {
-        let _permit = self.lists.acquire().await;
-        let mut images = list(&self.ctr).await?;
-        images.retain(|image| !is_digest(&image.name));
-        Ok(images)
+    async fn client(&self) -> io::Result<ImageClient> {
+        ImageClient::connect(&self.socket).await
     }
 
-    /// Pulls an image, through the mirrors and the proxy that containerd uses. It is tried first, like an archive.
-    pub async fn pull(&self, name: &ImageReference) -> io::Result<ContainerImage> {
-        self.pull_within(name, Reserve::OfKubelet).await
+    /// Returns the images by their names.
+    pub async fn list(&self) -> io::Result<Vec<ContainerImage>> {
+        let _permit = self.lists.acquire().await;
+        let client = self.client().await?;
+        let images = client.list().await.map_err(failed("list the images"))?;
+        // Only containerd has that call.
+        Ok(by_name(&images, &client.digests(KUBERNETES_NAMESPACE).await.unwrap_or_default()))
+    }
+
+    /// Needs no CRI, which may be what an operator wants to debug.
+    pub(super) async fn has(&self, name: &ImageReference) -> io::Result<bool> {
+        Ok(self.digests(KUBERNETES_NAMESPACE).await?.contains_key(name.as_str()))
+    }
+
+    async fn digests(&self, namespace: &'static str) -> io::Result<BTreeMap<String, String>> {
+        self.client().await?.digests(namespace).await
+    }
+
+    /// Lets the runtime pull an image, as for a pod. A request has room for one login, so each is tried in turn.
+    /// Without any, the runtime uses its own.
+    pub async fn pull(
+        &self,
+        name: &ImageReference,
+        logins: &[(&str, &RegistryLogin)],
+    ) -> io::Result<ContainerImage> {
+        self.pull_within(name, logins, Reserve::OfKubelet).await
     }
 
     pub(super) async fn pull_within(
         &self,
         name: &ImageReference,
+        logins: &[(&str, &RegistryLogin)],
         reserve: Reserve,
     ) -> io::Result<ContainerImage> {
         if name.as_str() == SANDBOX_IMAGE {
@@ -103,18 +123,17 @@ impl ImageStore {
                 "{name} is a part of Muster, and in no registry"
             )));
         }
-        let mut has_trial = self.has_trial.lock().await;
-        *has_trial = true;
-        self.end_trial().await?;
-        let pulled = async {
-            self.while_there_is_room(reserve, pull(&self.trial, name, PULL_TIMEOUT * 2 / 3))
-                .await?;
-            // containerd shares content between namespaces, so this only unpacks it.
-            self.while_there_is_room(reserve, pull(&self.ctr, name, PULL_TIMEOUT / 4)).await
+        let _one_at_a_time = self.has_trial.lock().await;
+        let client = self.client().await?;
+        let of_other = if self.is_own { None } else { client.directory().await };
+        let pull = async {
+            let limit = PULL_TIMEOUT * 9 / 10;
+            let ended = timeout(limit, pull(&client, name, logins)).await;
+            ended.map_err(|_| io::Error::other(format!("it has not ended after {limit:?}")))?
         };
-        let pulled = Box::pin(pulled).await;
-        *has_trial = self.end_trial().await.is_err();
-        pulled.map_err(failed(format!("pull {name}")))?;
+        let pulled =
+            while_there_is_room(of_other.as_ref().unwrap_or(&self.directory), reserve, pull);
+        pulled.await.map_err(failed(format!("pull {name}")))?;
         info!(image = %name, "image pulled");
         let pulled = self.list().await?.into_iter().find(|image| image.name == name.as_str());
         pulled.ok_or_else(|| io::Error::other(format!("{name} was deleted right after its pull")))
@@ -129,10 +148,27 @@ impl ImageStore {
     pub async fn import(&self, archive: ArchiveDigest) -> io::Result<(Vec<ContainerImage>, File)> {
         let file = self.with_uploads(move |uploads| uploads.take(archive)).await??;
         let (copy, name) = (file.try_clone()?, archive.to_string());
-        Ok((self.import_file(copy, &name, ImageOverwritePolicy::Replace).await?, file))
+        let mut images = self.import_file(copy, &name, ImageOverwritePolicy::Replace).await?;
+        timeout(NOTICE_TIME, Box::pin(self.add_sizes(&mut images))).await.ok();
+        Ok((images, file))
     }
 
-    /// Imports an archive, and returns its images. The log calls it `archive`.
+    /// Returns once kubelet can see all of these images.
+    async fn add_sizes(&self, images: &mut [ContainerImage]) {
+        loop {
+            let listed = self.list().await.unwrap_or_default();
+            for image in &mut *images {
+                let same = listed.iter().find(|known| known.name == image.name);
+                image.size = same.map_or(0, |known| known.size);
+            }
+            if images.iter().all(|image| image.size > 0) {
+                return;
+            }
+            sleep(NOTICE_INTERVAL).await;
+        }
+    }
+
+    /// Imports an archive, and returns its images without their sizes. The log calls it `archive`.
     ///
     /// `ctr` names an image before it unpacks it, so a damaged one would replace a good one. Therefore the archive is
     /// first imported into a namespace that kubelet does not see.
@@ -146,15 +182,18 @@ impl ImageStore {
         *has_trial = true;
         self.end_trial().await?;
         let tried = async {
-            self.while_there_is_room(Reserve::OfKubelet, import(&self.trial, &mut file)).await?;
-            let images = list(&self.trial).await?;
+            let import = import(&self.trial, &mut file);
+            while_there_is_room(&self.directory, Reserve::OfKubelet, import).await?;
+            let images = self.digests(TRIAL).await?;
             check_names(&images).map(|()| images).map_err(io::Error::other)
         };
         let tried = tried.await;
         *has_trial = self.end_trial().await.is_err();
-        let images = tried.map_err(failed("use the archive, and no image was changed"))?;
+        let digests = tried.map_err(failed("use the archive, and no image was changed"))?;
+        let image = |(name, digest)| ContainerImage { name, digest, size: 0 };
+        let images: Vec<_> = digests.clone().into_iter().map(image).collect();
         if existing == ImageOverwritePolicy::Keep
-            && !has_new_images(&images, &list(&self.ctr).await?)?
+            && !has_new_images(&digests, &self.digests(KUBERNETES_NAMESPACE).await?)?
         {
             return Ok(images);
         }
@@ -178,34 +217,14 @@ impl ImageStore {
         }
     }
 
-    /// Ends `work` before it fills the disk, which etcd may need. The size of an unpacked image is not known before.
-    async fn while_there_is_room(
-        &self,
-        reserve: Reserve,
-        work: impl Future<Output = io::Result<()>>,
-    ) -> io::Result<()> {
-        let watch = async {
-            loop {
-                if usable_space(&self.directory, reserve)? == 0 {
-                    return Err(io::Error::other("the disk is nearly full; see `musterctl df`"));
-                }
-                sleep(DISK_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            full = watch => full,
-            done = Box::pin(work) => done,
-        }
-    }
-
     async fn end_trial(&self) -> io::Result<()> {
         // The lease of a `ctr` that was killed would keep its data for a day.
         let leases = self.trial.run(&["leases", "list", "--quiet"]).await?;
         for lease in leases.lines() {
             self.trial.run(&["leases", "delete", "--sync", "--", lease]).await?;
         }
-        let listed = self.trial.run(&["images", "list", "--quiet"]).await?;
-        for names in listed.lines().collect::<Vec<_>>().chunks(MAX_REMOVED) {
+        let listed = self.digests(TRIAL).await?;
+        for names in listed.keys().map(String::as_str).collect::<Vec<_>>().chunks(MAX_REMOVED) {
             self.trial.run(&[&["images", "remove", "--sync", "--"], names].concat()).await?;
         }
         Ok(())
@@ -221,16 +240,45 @@ impl ImageStore {
     }
 }
 
-async fn list(ctr: &Ctr) -> io::Result<Vec<ContainerImage>> {
-    Ok(parse_list(&ctr.run(&["images", "list"]).await.map_err(failed("list the images"))?))
+/// Ends `work` before it fills the disk, which etcd may need. The size of an unpacked image is not known before.
+async fn while_there_is_room(
+    directory: &Path,
+    reserve: Reserve,
+    work: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    let watch = async {
+        loop {
+            if usable_space(directory, reserve)? == 0 {
+                return Err(io::Error::other("the disk is nearly full; see `musterctl df`"));
+            }
+            sleep(DISK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        full = watch => full,
+        done = Box::pin(work) => done,
+    }
 }
 
-async fn pull(ctr: &Ctr, name: &ImageReference, limit: Duration) -> io::Result<()> {
-    let mut pull =
-        ctr.command(&["images", "pull", "--hosts-dir", REGISTRY_CONFIG_DIR, name.as_str()]);
-    // It prints its progress ten times a second.
-    pull.envs(proxy_variables()).stdout(Stdio::null());
-    finish(&mut pull, limit).await.map(drop)
+/// Ends at the first login that works. The error has the reason of each attempt.
+async fn pull(
+    client: &ImageClient,
+    name: &ImageReference,
+    logins: &[(&str, &RegistryLogin)],
+) -> io::Result<()> {
+    let mut reasons = Vec::new();
+    for attempt in 0..logins.len().max(1) {
+        match client.pull(name.as_str(), logins.get(attempt).copied()).await {
+            Ok(()) => return Ok(()),
+            Err(error) => reasons.push(error.to_string()),
+        }
+    }
+    reasons.dedup();
+    let mut why = reasons.join("; ");
+    if ["x509:", "authoriz", "Unauthorized"].iter().any(|sign| why.contains(sign)) {
+        why.push_str("; see machine.registries.config for credentials and certificates");
+    }
+    Err(io::Error::other(why))
 }
 
 async fn import(ctr: &Ctr, archive: &mut File) -> io::Result<()> {
@@ -241,74 +289,56 @@ async fn import(ctr: &Ctr, archive: &mut File) -> io::Result<()> {
 }
 
 /// Rejects the images of an archive if no pod could name one of them, or if every pod would get one.
-fn check_names(images: &[ContainerImage]) -> Result<(), String> {
+fn check_names(images: &BTreeMap<String, String>) -> Result<(), String> {
     let advice = "save it under a full name, such as docker.io/library/web:1";
     let is_full = |name: &str| name.parse().is_ok_and(|full: ImageReference| full.as_str() == name);
-    if let Some(ContainerImage { name, .. }) = images.iter().find(|image| !is_full(&image.name)) {
+    if let Some(name) = images.keys().find(|name| !is_full(name)) {
         return Err(format!("no pod could use the name {}; {advice}", quoted(name)));
     }
-    if images.iter().any(|image| image.name == SANDBOX_IMAGE) {
+    if images.contains_key(SANDBOX_IMAGE) {
         return Err(format!("it would replace {SANDBOX_IMAGE}, which every pod needs"));
     }
     if images.is_empty() { Err(format!("it has no image with a name; {advice}")) } else { Ok(()) }
 }
 
-/// Returns true if `new` has a name that `present` lacks. Fails if it would change the image of a name.
-fn has_new_images(new: &[ContainerImage], present: &[ContainerImage]) -> io::Result<bool> {
-    let old = |image: &ContainerImage| present.iter().find(|old| old.name == image.name);
-    match new.iter().find(|image| old(image).is_some_and(|old| old.digest != image.digest)) {
-        Some(ContainerImage { name, .. }) => Err(io::Error::other(format!(
+/// Returns true if `new` has a name that `present` lacks. Fails if it would change the digest of a name.
+fn has_new_images(
+    new: &BTreeMap<String, String>,
+    present: &BTreeMap<String, String>,
+) -> io::Result<bool> {
+    match new.iter().find(|(name, digest)| present.get(*name).is_some_and(|old| old != *digest)) {
+        Some((name, _)) => Err(io::Error::other(format!(
             "it would replace {name}, so none of its images was imported; give the new one another tag"
         ))),
-        None => Ok(new.iter().any(|image| old(image).is_none())),
+        None => Ok(new.keys().any(|name| !present.contains_key(name))),
     }
-}
-
-/// Reads the table of `ctr images list`. Its first columns are name, type, digest, and size with a unit.
-pub(super) fn parse_list(table: &str) -> Vec<ContainerImage> {
-    let image = |line: &str| {
-        let mut cells = line.split_whitespace();
-        let (name, digest) = (sanitize(cells.next()?), sanitize_within(cells.nth(1)?, MAX_DIGEST));
-        let size =
-            cells.next().zip(cells.next()).and_then(|(number, unit)| parse_size(number, unit));
-        Some(ContainerImage { name, digest, size: size.unwrap_or_default() })
-    };
-    table.lines().skip(1).filter_map(image).collect()
-}
-
-/// Reads a number with one decimal. Rounds up, so that it is shown as the same number again.
-fn parse_size(number: &str, unit: &str) -> Option<u64> {
-    let power = ["B", "KiB", "MiB", "GiB", "TiB"].iter().position(|known| *known == unit)?;
-    let (whole, tenth) = number.split_once('.')?;
-    let tenths = whole.parse::<u64>().ok()?.checked_mul(10)?.checked_add(tenth.parse().ok()?)?;
-    Some(tenths.checked_mul(1 << (10 * power))?.div_ceil(10))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Reads `NAME=DIGEST` of each image.
+    fn images(text: &str) -> BTreeMap<String, String> {
+        let pairs = text.split(' ').filter_map(|image| image.split_once('='));
+        pairs.map(|(name, digest)| (name.to_owned(), digest.to_owned())).collect()
+    }
+
     #[test]
     fn a_release_adds_images_and_replaces_none() {
-        let list = |rows: &str| parse_list(&format!("REF TYPE DIGEST SIZE\n{rows}"));
-        let check = |rows| has_new_images(&list(rows), &list("a t 1")).ok();
-        assert_eq!(
-            ["a t 1", "a t 1\nb t 2", "a t 2\nb t 2"].map(check),
-            [Some(false), Some(true), None]
-        );
+        let check = |new| has_new_images(&images(new), &images("a=1")).ok();
+        assert_eq!(["a=1", "a=1 b=2", "a=2 b=2"].map(check), [Some(false), Some(true), None]);
     }
 
     #[test]
     fn an_archive_needs_full_names_and_may_not_have_the_sandbox_image() {
-        let check = |rows: &str| check_names(&parse_list(&format!("REF TYPE DIGEST SIZE\n{rows}")));
-        assert_eq!(check("a.b/web:1 type sha256:1 2.5 KiB linux/amd64 -"), Ok(()));
-        for (rows, reason) in [
+        assert_eq!(check_names(&images("a.b/web:1=1")), Ok(()));
+        for (archive, reason) in [
             ("", "no image with a name"),
-            ("a.b/web:1 t d\nimport-2026-01-01:latest t d", "no pod could use"),
-            ("muster.internal/pause:1 t d", "every pod needs"),
+            ("a.b/web:1=1 import-2026-01-01:latest=1", "no pod could use"),
+            ("muster.internal/pause:1=1", "every pod needs"),
         ] {
-            assert!(check(rows).unwrap_err().contains(reason), "{rows}");
+            assert!(check_names(&images(archive)).unwrap_err().contains(reason), "{archive}");
         }
-        assert_eq!((parse_size("2.5", "KiB"), parse_size("-", "-")), (Some(2560), None));
     }
 }

@@ -1,10 +1,11 @@
-//! This node's containerd, for operators. Nothing here needs kubelet or the API of Kubernetes.
+//! This node's container runtime, for operators. Nothing here needs kubelet or the API of Kubernetes.
 
 mod ctr;
 mod debug;
 #[cfg(test)]
 mod fuzz;
 mod images;
+mod listing;
 mod reference;
 mod terminal;
 mod uploads;
@@ -12,7 +13,8 @@ mod uploads;
 use std::sync::Arc;
 
 pub use debug::{DebugContainers, DebugEvent, DebugInput, DebugRequest, DebugSession};
-pub use images::{ContainerImage, ImageOverwritePolicy, ImageStore};
+pub use images::{ImageOverwritePolicy, ImageStore};
+pub use listing::ContainerImage;
 pub use reference::ImageReference;
 pub use terminal::TerminalSize;
 pub use uploads::{ArchiveDigest, UploadChunk};
@@ -24,13 +26,15 @@ use crate::host::KubernetesHost;
 pub struct ContainerRuntime {
     pub images: Arc<ImageStore>,
     pub debug: Arc<DebugContainers>,
+    /// False for a runtime that the host manages. With that one, images can only be listed and pulled.
+    pub is_own: bool,
 }
 
 impl ContainerRuntime {
     /// The caller runs [`Self::clean_up`].
     pub fn new(host: &KubernetesHost) -> Self {
-        let images = Arc::new(ImageStore::new(host));
-        Self { debug: Arc::new(DebugContainers::new(host, &images)), images }
+        let (images, is_own) = (Arc::new(ImageStore::new(host)), host.cri_socket.is_none());
+        Self { debug: Arc::new(DebugContainers::new(host, &images)), images, is_own }
     }
 
     /// Removes what interrupted calls have left. Runs until it is dropped.

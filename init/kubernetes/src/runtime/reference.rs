@@ -18,6 +18,11 @@ impl ImageReference {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Returns its `HOST[:PORT]`.
+    pub fn registry(&self) -> &str {
+        self.0.split('/').next().unwrap_or_default()
+    }
 }
 
 impl fmt::Display for ImageReference {

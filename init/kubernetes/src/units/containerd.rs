@@ -25,7 +25,8 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
 };
 
 fn render(unit: &mut Renderer<'_>) {
-    let own = own_config(unit.host, unit.spec.network.has_bridge);
+    let own = own_config(unit.host, unit.spec.network.has_bridge)
+        + &unit.spec.registry_logins.as_containerd_tables();
     let added = unit.host.drop_ins.iter().chain(unit.spec.documents.containerd.values());
     unit.file(&["config"], "config.toml", drop_ins::merge(&own, added));
 }

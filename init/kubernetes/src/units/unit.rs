@@ -29,6 +29,7 @@ use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
 use crate::balancer::ApiServerBalancer;
 use crate::host::KubernetesHost;
+use crate::registry_logins::RegistryLogins;
 use crate::spec::{KeyFile, SpecReceiver};
 
 /// Interval between the first probes of a process. It grows by a tenth each time, up to the second value.
@@ -104,6 +105,13 @@ impl SupervisedUnit {
     pub fn started_documents(&self) -> Option<UnitDocuments> {
         let Launcher { unit, started, .. } = &*self.launcher;
         started.borrow().as_ref().map(|(_, spec)| spec.documents.of_unit(unit.name.as_str()))
+    }
+
+    /// Returns the logins for registries of its last start; `None` before the first, and for all units but containerd.
+    pub fn started_logins(&self) -> Option<RegistryLogins> {
+        let Launcher { unit, started, .. } = &*self.launcher;
+        let logins = started.borrow().as_ref().map(|(_, spec)| spec.registry_logins.clone());
+        logins.filter(|_| unit.name.as_str() == muster_types::kubernetes::CONTAINERD)
     }
 
     /// Returns the version of the program at its last start; `None` before the first.

@@ -30,7 +30,7 @@ table! {
         .patchable(Always)
         .disturbs(ChangeImpact::Restart(Musterd))
         .doc("Socket of a container runtime that the machine runs itself, such as CRI-O.")
-        .note("`musterctl image` and `musterctl debug NODE` do not work with it.")
+        .note("`musterctl image import` and `musterctl debug NODE` do not work with it.")
         .example("/run/crio/crio.sock");
 
     ENCRYPTION_KEY: Option<SecretText> =

@@ -25,8 +25,9 @@ const RUNTIMES: [&str; 11] = [
 ];
 
 /// Crates that `musterctl` must not link: the daemon and what only the daemon needs.
-const DAEMON_ONLY: [&str; 13] = [
+const DAEMON_ONLY: [&str; 14] = [
     "foca",
+    "kube",
     "mdns-sd",
     "hickory-proto",
     "hickory-resolver",

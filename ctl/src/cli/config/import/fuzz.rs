@@ -17,7 +17,9 @@ const SEED: &str = "machine:
     - {path: /var/b, content: b, permissions: 0400}
     - {path: /var/c, content: c, op: append}
   registries:
-    config: {example.com: {auth: {password: hunter2}}}
+    config:
+      example.com: {auth: {password: hunter2}}
+      'a.example:5000': {auth: {username: me, password: hunter2}}
     mirrors:
       '*': {endpoints: ['https://a.example']}
       docker.io: {endpoints: ['http://10.0.0.1:5000']}
@@ -61,7 +63,7 @@ fn each_field_is_converted_or_reported() {
         [
             "VolumeConfig",
             "machine.files[2]",
-            "machine.registries.config.example.com.auth.password",
+            "machine.registries.config.example.com",
             "machine.registries.mirrors.ghcr.io",
             "machine.sysctls.x"
         ]
@@ -75,6 +77,7 @@ fn each_field_is_converted_or_reported() {
     assert_eq!(settings.files.values().map(|file| file.mode).collect::<Vec<_>>(), [0o640, 0o400]);
     assert_eq!(settings.sysctls.len(), 1);
     assert_eq!(settings.kubernetes.mirrors.keys().collect::<Vec<_>>(), ["*", "docker.io"]);
+    assert!(settings.kubernetes.registries.find("a.example:5000").unwrap().1.auth().is_some());
 }
 
 #[test]
@@ -109,7 +112,12 @@ machine:
   sysctls: {net.core.somaxconn: '3000'}
   nodeLabels: {zone: a}
   kubelet: {extraArgs: {max-pods: '200'}, nodeIP: {validSubnets: [192.0.2.0/24]}}
-  registries: {mirrors: {registry.example: {endpoints: ['https://mirror.example']}}}
+  registries:
+    mirrors: {registry.example: {endpoints: ['https://mirror.example']}}
+    config:
+      mirror.example:
+        auth: {username: me, password: hunter2}
+        tls: {ca: CERTIFICATE, insecureSkipVerify: true, clientIdentity: {crt: CERTIFICATE, key: PRIVATE KEY}}
   files: [{op: create, path: /etc/a.conf, content: a, permissions: 416}]
 cluster:
   clusterName: orchard
@@ -126,6 +134,9 @@ cluster:
           taints: {node-role.kubernetes.io/control-plane: NoSchedule}}",
         "{kind: KubeletConfig, extraArgs: {max-pods: '200'}}",
         "{kind: RegistryMirrorConfig, name: registry.example, endpoints: [{url: 'https://mirror.example'}]}",
+        "{kind: RegistryAuthConfig, name: mirror.example, username: me, password: hunter2}",
+        "{kind: RegistryTLSConfig, name: mirror.example, ca: CERTIFICATE, insecureSkipVerify: true,
+          clientIdentity: {cert: CERTIFICATE, key: PRIVATE KEY}}",
         "{kind: EtcFileConfig, name: a.conf, contents: a, mode: '0640'}",
         "{kind: KubeClusterConfig, clusterName: orchard, endpoint: 'https://api.example:6443'}",
         "{kind: KubeNetworkConfig, podSubnets: [10.61.0.0/16]}",
@@ -136,14 +147,20 @@ cluster:
         "{kind: KubeInlineManifestConfig, name: a, manifest: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}",
     ];
     let [single, separate] = [single, &separate.join("\n---\n")].map(|text| {
+        let text = ["CERTIFICATE", "PRIVATE KEY"].iter().fold(text.to_owned(), |text, label| {
+            text.replace(
+                label,
+                &format!(r#""-----BEGIN {label}-----\nAAAA\n-----END {label}-----""#),
+            )
+        });
         let Machine { birth, local, shared, own, hosts, findings, .. } =
-            convert("a", text).unwrap();
+            convert("a", &text).unwrap();
         assert!(!findings.iter().any(Finding::is_loss), "{findings:?}");
         (birth, local, shared, own, hosts)
     });
     assert_eq!(single, separate);
     assert_eq!(single.1["machine.network.subnets"], serde_json::json!(["192.0.2.0/24"]));
-    assert_eq!((single.0.len(), single.2.len(), single.3.len()), (5, 3, 5));
+    assert_eq!((single.0.len(), single.2.len(), single.3.len()), (5, 3, 6));
 }
 
 #[test]

@@ -63,6 +63,20 @@ const BOND_OPTIONS: [&str; 8] = [
     "arpInterval",
 ];
 
+/// Fields of the documents for a registry, and their paths below its section.
+const REGISTRY_AUTH: [(&str, &str); 4] = [
+    ("username", "username"),
+    ("password", "password"),
+    ("auth", "auth"),
+    ("identityToken", "identityToken"),
+];
+const REGISTRY_TLS: [(&str, &str); 4] = [
+    ("ca", "ca"),
+    ("insecureSkipVerify", "insecureSkipVerify"),
+    ("clientIdentity.cert", "clientIdentity.crt"),
+    ("clientIdentity.key", "clientIdentity.key"),
+];
+
 /// The left sides of the CEL conditions that are converted, and their keys in a selector of `v1alpha1`.
 const LINK_CONDITIONS: [(&str, &str); 4] = [
     ("mac(link.permanent_addr)", "hardwareAddr"),
@@ -173,6 +187,8 @@ impl Conversion<'_> {
             }
             "TimeSyncConfig" => self.take_if("enabled", |found| found.json() == true),
             "RegistryMirrorConfig" => self.mirror(),
+            "RegistryAuthConfig" => self.registry("auth", &REGISTRY_AUTH),
+            "RegistryTLSConfig" => self.registry("tls", &REGISTRY_TLS),
             "KernelModuleConfig" => {
                 let module = self.mapping(&[("name", "name"), ("parameters", "parameters")]);
                 self.put_item("machine.kernel.modules", module);
@@ -273,6 +289,15 @@ impl Conversion<'_> {
             add(&mut mirror, "endpoints", endpoints);
         }
         self.put("machine.registries.mirrors", Some(below(mirror, &name)));
+    }
+
+    fn registry(&mut self, section: &str, fields: &[(&str, &str)]) {
+        let Some(name) = name_of(&self.left).map(str::to_owned) else { return };
+        for (from, to) in fields.iter().chain(&[(DIRECTIVE, DIRECTIVE)]) {
+            let keys = to.rsplit('.').chain([section, &name]);
+            let value = self.left.take(from).map(|value| keys.fold(value, below));
+            self.put("machine.registries.config", value);
+        }
     }
 
     fn switch(&mut self, disabled: &str) {

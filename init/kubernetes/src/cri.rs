@@ -1,0 +1,139 @@
+//! Calls about images to the container runtime, by gRPC.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_types::text::{sanitize, sanitize_within};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status};
+
+pub(crate) use self::generated::cri::Image;
+use self::generated::cri::image_service_client::ImageServiceClient;
+use self::generated::{containerd, cri};
+use crate::host::CONTAINERD_SOCKET;
+use crate::registry_logins::RegistryLogin;
+
+mod generated {
+    #![allow(
+        clippy::pedantic,
+        clippy::allow_attributes_without_reason,
+        clippy::clone_on_ref_ptr,
+        missing_debug_implementations,
+        unreachable_pub,
+        unused_qualifications,
+        reason = "generated code"
+    )]
+
+    pub(super) mod cri {
+        tonic::include_proto!("runtime.v1");
+    }
+
+    pub(super) mod containerd {
+        tonic::include_proto!("containerd.services.images.v1");
+    }
+}
+
+/// The namespace of containerd that kubelet uses.
+pub(crate) const KUBERNETES_NAMESPACE: &str = "k8s.io";
+
+/// Time limit of a call that only asks.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Bytes of a reply: a list of some ten thousand images.
+const MAX_REPLY: usize = 16 << 20;
+
+/// Bytes of an error. containerd names the image several times before the cause.
+const MAX_ERROR: usize = 2048;
+
+/// A connection to a runtime. Dropping a call ends it in the runtime too.
+#[derive(Debug)]
+pub(crate) struct ImageClient(Channel);
+
+impl ImageClient {
+    pub(crate) async fn connect(socket: &str) -> io::Result<Self> {
+        let silent = |error: io::Error| {
+            io::Error::other(if socket == CONTAINERD_SOCKET {
+                format!("containerd does not answer ({error}); see `musterctl services`")
+            } else {
+                format!("the container runtime does not answer at {socket} ({error}); start it")
+            })
+        };
+        // tonic's error would bury the cause.
+        UnixStream::connect(socket).await.map_err(silent)?;
+        let endpoint = Endpoint::from_shared(format!("unix://{socket}"));
+        Ok(Self(endpoint.map_err(io::Error::other)?.connect_lazy()))
+    }
+
+    fn cri(&self) -> ImageServiceClient<Channel> {
+        ImageServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_REPLY)
+    }
+
+    /// Returns the images that kubelet sees.
+    pub(crate) async fn list(&self) -> io::Result<Vec<Image>> {
+        Ok(ask(self.cri().list_images(cri::ListImagesRequest {})).await?.images)
+    }
+
+    /// Returns a directory on the disk of the images, if this process sees it.
+    pub(crate) async fn directory(&self) -> Option<PathBuf> {
+        let reply = ask(self.cri().image_fs_info(cri::ImageFsInfoRequest {})).await.ok()?;
+        let first = reply.image_filesystems.into_iter().next()?;
+        Some(PathBuf::from(first.fs_id?.mountpoint)).filter(|path| path.exists())
+    }
+
+    /// Pulls and unpacks an image, without a time limit. containerd gives a login only to its host.
+    pub(crate) async fn pull(
+        &self,
+        image: &str,
+        login: Option<(&str, &RegistryLogin)>,
+    ) -> io::Result<()> {
+        let auth = login.map(|(host, login)| {
+            let RegistryLogin { username, password, identity_token } = login.clone();
+            let server_address = format!("https://{host}");
+            cri::AuthConfig { username, password, server_address, identity_token }
+        });
+        let image = Some(cri::ImageSpec { image: image.to_owned() });
+        let pulled = Box::pin(self.cri().pull_image(cri::PullImageRequest { image, auth })).await;
+        pulled.map(drop).map_err(|status| failure(&status))
+    }
+
+    /// Returns the digest of each image in a namespace of containerd, by its name. Other runtimes refuse.
+    pub(crate) async fn digests(
+        &self,
+        namespace: &'static str,
+    ) -> io::Result<BTreeMap<String, String>> {
+        let mut request = Request::new(containerd::ListImagesRequest {});
+        request
+            .metadata_mut()
+            .insert("containerd-namespace", MetadataValue::from_static(namespace));
+        let client = containerd::images_client::ImagesClient::new(self.0.clone());
+        let reply = ask(client.max_decoding_message_size(MAX_REPLY).list(request)).await?;
+        let entry = |image: containerd::Image| {
+            (sanitize(&image.name), sanitize(&image.target.unwrap_or_default().digest))
+        };
+        Ok(reply.images.into_iter().map(entry).collect())
+    }
+}
+
+fn ask<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> impl Future<Output = io::Result<T>> {
+    let call = Box::pin(call);
+    async {
+        let silent = |_| io::Error::other(format!("the runtime has not answered in {TIMEOUT:?}"));
+        let reply = timeout(TIMEOUT, call).await.map_err(silent)?;
+        reply.map(Response::into_inner).map_err(|status| failure(&status))
+    }
+}
+
+fn failure(status: &Status) -> io::Error {
+    let mut why = sanitize_within(status.message(), MAX_ERROR);
+    if status.code() == Code::Unimplemented {
+        why.push_str("; the runtime must serve version 1 of CRI");
+    }
+    io::Error::other(why)
+}
