@@ -52,12 +52,14 @@ pub struct AddressesError(#[source] io::Error);
 
 /// All assigned addresses, sorted and without duplicates. The floating ones of Muster are not the machine's.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, AddressesError> {
-    let listed = if_addrs::get_if_addrs().map_err(AddressesError)?;
+    let mut listed = if_addrs::get_if_addrs().map_err(AddressesError)?;
     // A member keeps its address without them.
     let details = muster_machine::address_details().unwrap_or_else(|error| {
         warn!(error = chain(&error), "flags of this machine's addresses cannot be read");
         HashMap::new()
     });
+    // One that has gone between the two lists may have been a floating one.
+    listed.retain(|own| details.is_empty() || details.contains_key(&own.ip()));
     let (up, down): (Vec<_>, Vec<_>) =
         listed.into_iter().partition(if_addrs::Interface::is_oper_up);
     let named = |interface: if_addrs::Interface| {

@@ -117,6 +117,17 @@ mod tests {
     }
 
     #[test]
+    fn a_patch_with_only_a_floating_address_keeps_the_shared_interfaces_and_counts_for_its_node() {
+        let text = "machine: {network: {interfaces: [{interface: eth0, mtu: 9000}]}}
+patches: [{match: {name: a}, patch: {machine: {network: {interfaces: [{vip: {ip: 10.0.0.5}}]}}}}]";
+        let (config, role) = (config(text).unwrap(), Role::ControlPlane);
+        let [a, b] = ["a", "b"].map(|name| name.parse().unwrap());
+        assert_eq!(config.settings(&a, role).host, config.settings(&b, role).host);
+        assert!(config.api_access_of([(&a, role)]).server().is_some());
+        assert_eq!(config.api_access_of([(&b, role)]).server(), None);
+    }
+
+    #[test]
     fn certificates_have_the_endpoint_and_the_addresses_of_all_patches() {
         let patches = "patches: [{match: {name: a}, patch: {machine: {network: {interfaces: [{vip: {ip: 'fd00::5'}}]}}}}]";
         let floating = config(patches).unwrap();

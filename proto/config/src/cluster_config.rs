@@ -155,7 +155,14 @@ impl ClusterConfig {
                 ManagedFile { content: FILE_CONTENT.find(item)?, mode: FILE_MODE.find(item)? };
             Some((FILE_PATH.find(item)?, file))
         };
-        let host = HostConfig::read(&tree);
+        let mut host = HostConfig::read(&tree);
+        // A list with only floating addresses leaves the interfaces of the list before it.
+        let selected = patches().filter(|patch| patch.selects(role, &labels));
+        let layers = [&self.base].into_iter().chain(selected.map(|patch| &patch.change));
+        if host.interfaces.is_none() && !ApiAccess::read(&tree).floating.is_empty() {
+            host.interfaces =
+                layers.fold(None, |before, layer| HostConfig::read(layer).interfaces.or(before));
+        }
         let links = host.interfaces.iter().flatten().filter_map(|link| link.interface.clone());
         let links = links.collect();
         let mut kubernetes = KubernetesSettings::read(&tree);
@@ -257,6 +264,19 @@ impl ClusterConfig {
             all.floating.extend(ApiAccess::read(&patch.change).floating);
         }
         all
+    }
+
+    /// The same, with only the floating addresses that one of these nodes can hold.
+    pub fn api_access_of<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = (&'a NodeName, Role)>,
+    ) -> ApiAccess {
+        let mut access = self.api_access();
+        let holders = nodes.into_iter().filter(|(_, role)| *role == Role::ControlPlane);
+        access.floating = holders
+            .flat_map(|(name, role)| self.settings(name, role).kubernetes.api_access.floating)
+            .collect();
+        access
     }
 
     /// Returns, for each file, which of its patches select a node. The files may be redacted.

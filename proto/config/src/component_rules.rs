@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use super::value::nearest;
 
 /// Fields that connect kubelet with the other units and with `musterd`, or protect it.
-const MANAGED_KUBELET_FIELDS: [&str; 17] = [
+const MANAGED_KUBELET_FIELDS: [&str; 19] = [
     "address",
     "apiVersion",
     "authentication",
@@ -23,9 +23,11 @@ const MANAGED_KUBELET_FIELDS: [&str; 17] = [
     "healthzPort",
     "kind",
     "port",
+    "readOnlyPort",
     "registerNode",
     "rotateCertificates",
     "serverTLSBootstrap",
+    "staticPodURLHeader",
     "tlsCertFile",
     "tlsPrivateKeyFile",
 ];
@@ -167,9 +169,43 @@ pub(super) fn check_kubelet(config: &Json) -> Result<(), String> {
     if config.get("registerWithTaints").is_some() {
         return Err("registerWithTaints is managed by Muster; use machine.nodeTaints".to_owned());
     }
+    check_quantities(config)?;
     let managed = MANAGED_KUBELET_FIELDS.iter().find(|field| config.get(**field).is_some());
     managed
         .map_or(Ok(()), |field| Err(format!("{field} is managed by Muster and cannot be changed")))
+}
+
+/// Checks the reservations and thresholds, which kubelet reads only after its validation.
+fn check_quantities(config: &Json) -> Result<(), String> {
+    const RESOURCES: &str = "cpu memory ephemeral-storage pid";
+    const SIGNALS: &str = "memory.available allocatableMemory.available nodefs.available nodefs.inodesFree \
+        imagefs.available imagefs.inodesFree containerfs.available containerfs.inodesFree pid.available";
+    const UNITS: [&str; 16] =
+        ["", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+    for (field, names) in [
+        ("systemReserved", RESOURCES),
+        ("kubeReserved", RESOURCES),
+        ("evictionHard", SIGNALS),
+        ("evictionSoft", SIGNALS),
+    ] {
+        for (key, value) in config[field].as_object().into_iter().flatten() {
+            if !names.split(' ').any(|name| name == key) {
+                let known = names.replace(' ', ", ");
+                return Err(format!("{field} has {}, which is none of {known}", quoted(key)));
+            }
+            let Some(text) = value.as_str() else { continue };
+            let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == '%');
+            let unit = &text[number.len()..];
+            let is_unit = UNITS.contains(&unit) || unit == "%" && names == SIGNALS;
+            if !is_unit || !number.parse::<f64>().is_ok_and(|number| number >= 0.0) {
+                return Err(format!(
+                    "{field}.{key} must be a quantity such as 500m or 2Gi, not {}",
+                    quoted(text)
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn check_audit_policy(policy: &Json) -> Result<(), String> {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use muster_types::dns::DnsSettings;
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, KUBELET};
 
+use super::fields::components::KUBELET_CONFIG;
 use super::fields::dns::{CACHE_SIZE, CLUSTER_DNS, HOSTS, STUB_DOMAINS, UPSTREAMS};
 use super::fields::kubernetes_settings::KUBELET_FLAGS;
 use super::tree::{YamlNode, child_path};
@@ -26,7 +27,8 @@ pub struct PodDnsConfig {
 impl PodDnsConfig {
     pub(super) fn read(tree: &YamlNode) -> Self {
         let flags = KUBELET_FLAGS.find(tree).unwrap_or_default();
-        let resolv_conf = flags.get("resolv-conf").map(PathBuf::from);
+        let field = || KUBELET_CONFIG.find(tree)??["resolvConf"].as_str().map(PathBuf::from);
+        let resolv_conf = flags.get("resolv-conf").map(PathBuf::from).or_else(field);
         let server = DnsSettings {
             upstreams: UPSTREAMS.find(tree).unwrap_or_default(),
             resolv_conf: resolv_conf.filter(|path| path.is_absolute()),

@@ -10,12 +10,17 @@ use super::value;
 /// Name of the unit.
 pub(super) const UNIT: &str = "etcd";
 
-/// Smallest quota, in bytes. With a smaller one, Kubernetes cannot write its first objects.
-const MIN_QUOTA: u64 = 16 << 20;
+/// The smallest values of limits. Below them, etcd starts, but writes or watches of Kubernetes fail.
+const MINIMUMS: [(&str, u64); 4] = [
+    ("quota-backend-bytes", 16 << 20),
+    ("max-request-bytes", 3 << 19),
+    ("max-txn-ops", 128),
+    ("max-concurrent-streams", 1000),
+];
 
 /// The flags for tuning, limits, logs and metrics of etcd 3.4 to 3.6, without the prefix `experimental-`.
 const ALLOWED: &str = "auto-compaction-mode auto-compaction-retention backend-batch-interval backend-batch-limit \
-    backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes cipher-suites compaction-batch-limit \
+    backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes compaction-batch-limit \
     compaction-sleep-interval distributed-tracing-address distributed-tracing-instance-id \
     distributed-tracing-sampling-rate distributed-tracing-service-name election-timeout enable-distributed-tracing \
     enable-lease-checkpoint enable-lease-checkpoint-persist enable-pprof grpc-keepalive-interval \
@@ -29,7 +34,10 @@ const ALLOWED: &str = "auto-compaction-mode auto-compaction-retention backend-ba
 const REASONS: [(&str, &str); 6] = [
     ("fsync", "a power cut would lose acknowledged writes"),
     ("corrupt hash-check feature-gates", "Muster relies on etcd's comparison of the members' data"),
-    ("cert key-file ca-file crl tls auth san-", "Muster manages etcd's certificates and trust"),
+    (
+        "cert key-file ca-file crl tls auth san- cipher",
+        "Muster manages etcd's certificates and trust",
+    ),
     ("-dir", "Muster guards, snapshots and restores etcd's data in its own directory"),
     (
         "name urls cluster discovery reconfig pre-vote learners proxy",
@@ -69,12 +77,13 @@ pub(super) fn refused_values(flags: &CommandLineFlags) -> impl Iterator<Item = (
             {
                 "a time such as 30m or 8h".to_owned()
             }
-            "quota-backend-bytes"
-                if parse_digits::<u64>(value).is_none_or(|bytes| bytes < MIN_QUOTA) =>
-            {
-                format!("a number of at least {MIN_QUOTA}")
+            _ => {
+                let (_, minimum) = MINIMUMS.iter().find(|(name, _)| *name == flag.as_str())?;
+                if parse_digits::<u64>(value).is_some_and(|number| number >= *minimum) {
+                    return None;
+                }
+                format!("a number of at least {minimum}")
             }
-            _ => return None,
         };
         Some((flag.as_str(), format!("must be {wanted}, not {}", quoted(value))))
     })

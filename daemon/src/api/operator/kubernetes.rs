@@ -45,7 +45,9 @@ impl OperatorContext {
             .filter(|_| runs_here);
         let own =
             address.map(|own| format!("https://{}", SocketAddr::new(own.ip(), API_SERVER_PORT)));
-        let shared = agreed::of_state(&state).ok().and_then(|config| config.api_access().server());
+        let shared = agreed::of_state(&state).ok().and_then(|config| {
+            config.api_access_of(state.members().map(|one| (&one.name, one.role))).server()
+        });
         let server = shared.or(own).ok_or_else(|| {
             Status::unavailable("this node runs no API server; see `musterctl status`")
         })?;

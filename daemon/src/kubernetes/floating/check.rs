@@ -39,9 +39,10 @@ fn check(address: IpAddr, interface: Option<&str>, state: &ClusterState) -> Resu
         ));
     }
     let floating = FloatingAddress::locate(address, interface).map_err(|error| chain(&error))?;
+    let nodes = state.members().map(|one| (&one.name, one.role));
     // Its holder would answer.
     if agreed::of_state(state)
-        .is_ok_and(|config| config.api_access().floating.contains_key(&address))
+        .is_ok_and(|config| config.api_access_of(nodes).floating.contains_key(&address))
     {
         return Ok(());
     }

@@ -120,7 +120,8 @@ impl Transport {
                 // Nodes that were refused together return apart.
                 Some(pause) => sleep(pause.mul_f64(1.0 + rand::random::<f64>() / 4.0)).await,
                 None => {
-                    return Ok(Response::from_parts(head, Either::Left(body.to_bytes().into())));
+                    let body = with_status(head.status, body.to_bytes());
+                    return Ok(Response::from_parts(head, Either::Left(body.into())));
                 }
             }
         }
@@ -154,6 +155,17 @@ impl Transport {
         *known = Some((spec, pool.clone()));
         Ok(pool)
     }
+}
+
+/// Wraps the body of a failure that is JSON but no `Status`, such as kube-proxy's. `kube` would read it as an empty one.
+fn with_status(status: StatusCode, body: Bytes) -> Bytes {
+    let is_other =
+        || serde_json::from_slice::<serde_json::Value>(&body).is_ok_and(|it| it["code"].is_null());
+    if status.is_success() || !is_other() {
+        return body;
+    }
+    let message = String::from_utf8_lossy(&body);
+    serde_json::json!({"code": status.as_u16(), "message": message}).to_string().into()
 }
 
 /// Returns the pause after which the server wants a request again. Kubernetes gives it in seconds.

@@ -139,6 +139,9 @@ fn is_managed(base: &Values, keys: &Path) -> bool {
         base.contains_key(keys) && keys.last().is_some_and(|key| DEFAULTS.contains(&key.as_str()));
     !is_default && base.keys().any(|own| overlap(own, keys))
         || RESERVED.iter().any(|reserved| overlap(&path(reserved), keys))
+        // containerd 1 rejects it next to the registry directory.
+        || keys.starts_with(&path(&["plugins", CRI, "registry", "configs"]))
+            && keys.get(5).is_some_and(|key| key == "tls")
 }
 
 /// Gives further runtimes of runc's shim the options of runc, unless they have their own. kubelet needs one cgroup

@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 
 use muster_config::{ClusterConfig, ConfigDocument, ConfigError};
 use serde_json::{Value, json};
+use tonic::codegen::http::Uri;
 use zeroize::Zeroizing;
 
 use super::convert::{CERT_SANS, HOSTNAME, Machine, SCHEDULING};
 use crate::cli::config::talos::merge::{difference, yaml};
 use crate::cli::config::talos::settings::{Fields, nest};
 use crate::cli::init::{GeneratedFiles, NODE_FILE};
+
+const ENDPOINT: &str = "cluster.controlPlane.endpoint";
 
 /// Returns the fields of all machines. Fails if two differ in one.
 pub(super) fn agreed(
@@ -19,7 +22,9 @@ pub(super) fn agreed(
     let mut all = Fields::new();
     for machine in machines {
         for (path, value) in fields(machine) {
-            if all.insert(path.clone(), value.clone()).is_some_and(|other| other != *value) {
+            // Each document may name its own machine there. The first one counts.
+            if all.entry(path.clone()).or_insert_with(|| value.clone()) != value && path != ENDPOINT
+            {
                 return Err(format!(
                     "{}: {path} differs from an earlier document; a cluster has one",
                     machine.file
@@ -37,8 +42,12 @@ pub(super) fn cluster_file(machines: &[Machine], has_kubernetes: bool) -> Result
     if has_kubernetes {
         fields.entry(SCHEDULING.to_owned()).or_insert(false.into());
     }
-    let hosts: BTreeSet<_> =
-        machines.iter().flat_map(|machine| &machine.hosts).filter_map(Value::as_str).collect();
+    let endpoints = machines.iter().filter_map(|machine| machine.shared.get(ENDPOINT));
+    let others = endpoints.filter(|url| fields.get(ENDPOINT) != Some(url)).filter_map(|url| {
+        Some(url.as_str()?.parse::<Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned())
+    });
+    let named = machines.iter().flat_map(|machine| &machine.hosts).filter_map(Value::as_str);
+    let hosts: BTreeSet<_> = named.map(str::to_owned).chain(others).collect();
     fields.insert(CERT_SANS.to_owned(), json!(hosts));
     let mut seen = BTreeSet::new();
     if let Some(second) = machines.iter().find(|one| !seen.insert(selector(one).to_string())) {
