@@ -15,6 +15,7 @@ use muster_kubernetes::network::{
 use muster_kubernetes::preflight::secondary_address;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_transport::endpoint::ClusterTrust;
+use muster_types::error::chain;
 use muster_types::kubernetes::PROXY;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -120,7 +121,7 @@ impl PodNetworkController {
             }
             Err(error) => {
                 if applied.problem.replace(error.to_string()).is_none() {
-                    warn!(%error, "cannot configure the links and routes for pods");
+                    warn!(error = chain(&error), "cannot configure the links and routes for pods");
                 }
             }
         }

@@ -116,14 +116,13 @@ impl Transport {
             let body = timeout(TIMEOUT, Limited::new(body, MAX_REPLY).collect()).await??;
             let is_in_time =
                 |pause: &Duration| deadline.is_none_or(|end| Instant::now() + *pause <= end);
-            match retry_after(head.status, head.headers.get(RETRY_AFTER)).filter(is_in_time) {
-                // Nodes that were refused together return apart.
-                Some(pause) => sleep(pause.mul_f64(1.0 + rand::random::<f64>() / 4.0)).await,
-                None => {
-                    let body = with_status(head.status, body.to_bytes());
-                    return Ok(Response::from_parts(head, Either::Left(body.into())));
-                }
-            }
+            let pause = retry_after(head.status, head.headers.get(RETRY_AFTER)).filter(is_in_time);
+            let Some(pause) = pause else {
+                let body = with_status(head.status, body.to_bytes());
+                return Ok(Response::from_parts(head, Either::Left(body.into())));
+            };
+            // Nodes that were refused together return apart.
+            sleep(pause.mul_f64(1.0 + rand::random::<f64>() / 4.0)).await;
         }
     }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 
 use muster_types::Subnet;
+use muster_types::error::chain;
 use netlink_packet_route::link::{
     InfoBridgePort, InfoKind, InfoPortData, InfoPortKind, LinkAttribute, LinkInfo,
 };
@@ -45,7 +46,9 @@ pub(super) fn ensure(
         match repair_port(port, pod, bridge.index, mtu) {
             Ok(()) => info!(port = port.name, mtu, "interface of a pod configured again"),
             // The pod may have just ended.
-            Err(error) => debug!(port = port.name, %error, "interface of a pod not configured"),
+            Err(error) => {
+                debug!(port = port.name, error = chain(&error), "interface of a pod not configured")
+            }
         }
     }
     bridge.keep_up(mtu)?;

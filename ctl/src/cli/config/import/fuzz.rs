@@ -5,9 +5,9 @@ use std::time::UNIX_EPOCH;
 use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::convert::Machine;
-use super::render::cluster_file;
 use crate::cli::config::talos::finding::Finding;
 use crate::cli::config::talos::layer::Layer;
+use cluster_file;
 
 const SEED: &str = "machine:
   type: worker
@@ -178,7 +178,7 @@ cluster: {controlPlane: {endpoint: 'https://api.example:6443'}}
     let machine = convert("a", text).unwrap();
     let local = serde_json::json!([{"interface": "eth0", "dhcp": true, "vlans": [{"vlanId": 7}]}]);
     assert_eq!(machine.local["machine.network.interfaces"], local);
-    let file = super::render::cluster_file(&[machine], true).unwrap();
+    let file = cluster_file(&[machine], true).unwrap();
     let config = muster_config::ClusterConfig::parse(&[("a".to_owned(), file)].into()).unwrap();
     assert_eq!(config.api_access().server().unwrap(), "https://api.example:6443");
     assert_eq!(config.cert_sans(), ["api.example", "10.0.0.5", "10.1.0.5", "10.7.0.5", "fd00::5"]);

@@ -10,6 +10,7 @@ use std::io;
 use std::net::IpAddr;
 
 use muster_types::Subnet;
+use muster_types::error::chain;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -94,7 +95,7 @@ impl Firewall {
         let error = nftables::accept(host, rules).await.err();
         let error = error.filter(|error| error.kind() != io::ErrorKind::NotFound);
         if let Some(error) = error.as_ref().filter(|_| !self.has_warned) {
-            warn!(%error, "cannot open the host's firewall for pods");
+            warn!(error = chain(&error), "cannot open the host's firewall for pods");
         }
         self.has_warned = error.is_some();
         error.is_none()
