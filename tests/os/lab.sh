@@ -31,7 +31,7 @@ refuses() {
   echo "expected a failure with /$1/ from ${*:2}: $output" >&2 && return 1
 }
 
-# Makes the bridge, and a DHCP server without DNS. Its time server does not exist. Arguments: further options.
+# Makes the bridge, and a DHCP server without DNS. Its time server does not exist.
 start_network() {
   ip link set lo up
   ip link add lab type bridge
@@ -42,7 +42,7 @@ start_network() {
   hosts[0]+=,cp-1
   dnsmasq --conf-file=/dev/null --port=0 --interface=lab --bind-interfaces --no-ping --user=root \
     --dhcp-range=10.99.0.100,10.99.0.200 --dhcp-option=option:ntp-server,10.99.0.250 \
-    --dhcp-leasefile="$work/leases" --pid-file="$work/dnsmasq.pid" "${hosts[@]}" "$@"
+    --dhcp-leasefile="$work/leases" --pid-file="$work/dnsmasq.pid" "${hosts[@]}"
 }
 
 # Adds a port to the bridge, and the options of its network card to `card`: name, MAC address.

@@ -47,7 +47,11 @@ pub(super) fn ensure(
             Ok(()) => info!(port = port.name, mtu, "interface of a pod configured again"),
             // The pod may have just ended.
             Err(error) => {
-                debug!(port = port.name, error = chain(&error), "interface of a pod not configured")
+                debug!(
+                    port = port.name,
+                    error = chain(&error),
+                    "interface of a pod not configured"
+                );
             }
         }
     }

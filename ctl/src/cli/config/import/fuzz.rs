@@ -5,9 +5,9 @@ use std::time::UNIX_EPOCH;
 use muster_fuzz::{FuzzVerdict, refused, target};
 
 use super::convert::Machine;
+use super::render::cluster_file;
 use crate::cli::config::talos::finding::Finding;
 use crate::cli::config::talos::layer::Layer;
-use cluster_file;
 
 const SEED: &str = "machine:
   type: worker
