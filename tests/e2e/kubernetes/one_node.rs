@@ -46,12 +46,10 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         kubectl.until_served()?;
         kubectl.until("exec deployment/web -- cat /sys/class/net/eth0/mtu", "1400")?;
         // The upstream has no route to pods: their packets are masqueraded.
-        kubectl
-            .run(&format!(
-                "exec deployment/web -- nslookup -type=a outside.lab.example. {}",
-                upstream.address().ip()
-            ))?
-            .success()?;
+        // It may take two attempts: the API server closes its connections when it finds its renewed certificate.
+        let server = upstream.address().ip();
+        let ask = format!("exec deployment/web -- nslookup -type=a outside.lab.example. {server}");
+        eventually("an answer of the upstream", || kubectl.run(&ask)?.success())?;
         units_have_no_privileges(&host)?;
         metrics::of_every_component_are_served_without_a_credential(&cluster, &kubectl)?;
         kubeadm::and_openssl_accept_the_certificates(&host)?;
