@@ -56,6 +56,8 @@ part_cluster() {
     --volume "$(echo "$dist"/kubectl-*):/usr/local/bin/kubectl:ro"
 
   on operator "$page_init"
+  # An internal network of Docker drops foreign addresses, as a cloud does.
+  on operator "sed -i 's/^cluster:/&\n  network: {routing: vxlan}/' prod/node.yaml"
   for node in 1 2 3; do
     machine "cp-$node" "1$node"
     on operator 'cat prod/node.yaml' | on "cp-$node" 'umask 077; cat >node.yaml'

@@ -24,7 +24,9 @@ pub(super) fn of_every_component_are_served_without_a_credential(
         ensure!(text.contains(metric), "{unit} has no {metric}: {text}");
     }
     ensure!(cluster.scrape("cp-1", "/metrics/kube-apiserver").is_err());
-    kubectl.run("exec deployment/web -- nslookup -type=a outside.lab.example.")?.success()?;
+    // The configuration has changed the names in the certificates, and the API server then closes its connections.
+    let ask = "exec deployment/web -- nslookup -type=a outside.lab.example.";
+    eventually("an answer", || kubectl.run(ask)?.success())?;
     for series in [
         "muster_dns_replies_total",
         "muster_dns_forwards_total",
