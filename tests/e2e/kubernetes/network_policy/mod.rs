@@ -49,6 +49,7 @@ fn real_pods_reach_exactly_what_their_policies_allow() {
         ensure!(scene.until_matrix_agrees()? == 0);
         scene.random_policies_agree_with_the_evaluator()?;
         scene.only_the_own_node_reaches_an_isolated_pod()?;
+        scene.probes_and_policies_work_through_the_tunnel()?;
         scene.the_usual_rule_allows_dns_and_nothing_else_of_the_node()?;
         scene.a_hook_has_the_network_before_kubelet_reports_the_address()?;
         scene.the_table_returns_after_other_programs_have_changed_it()?;
@@ -156,6 +157,16 @@ impl Scene<'_> {
             ensure!(reaches("cp-1")? && !reaches("worker-1")?, "{address}");
         }
         Ok(())
+    }
+
+    /// All is denied at its start. The steps after it use VXLAN too.
+    fn probes_and_policies_work_through_the_tunnel(&self) -> Result<()> {
+        let patch = "cluster: {network: {routing: vxlan}}";
+        self.cluster.ctl(&["config", "patch", "-p", patch])?.success()?;
+        until_shown("musterctl config rollout", || self.cluster.ctl(&["config", "status"]))?;
+        self.cluster.run("config rollout --settle 1s --allow-outage --watch")?.success()?;
+        self.cluster.until_healthy()?;
+        self.only_the_own_node_reaches_an_isolated_pod()
     }
 
     fn the_usual_rule_allows_dns_and_nothing_else_of_the_node(&self) -> Result<()> {
