@@ -9,6 +9,9 @@
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
+#   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
+#   extensions   qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback
+#   platforms    NoCloud, and a metadata service; bad user data
 #
 # MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in
 # target/reports. No machine has a route out.
@@ -19,7 +22,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster fallback install adopt kubernetes)
+repository=$PWD parts=(image cluster fallback install adopt kubernetes secure extensions platforms)
 
 if [[ ${1-} == --inside ]]; then
   work=$(mktemp -d) images=$MUSTER_OS_IMAGES
@@ -34,8 +37,8 @@ if [[ ${1-} == --inside ]]; then
 fi
 
 (($#)) || set -- "${parts[@]}"
-for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
-deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,17s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then
   MUSTER_OS_IMAGES=$(mktemp -d)
   trap 'rm -rf "$MUSTER_OS_IMAGES"' EXIT

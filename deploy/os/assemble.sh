@@ -9,6 +9,8 @@ cd /mnt
 kernel=$(ls /usr/lib/modules) made=made/muster-os-amd64
 # shellcheck source=deploy/os/tree.sh
 . /srv/tree.sh
+# shellcheck source=deploy/os/extensions.sh
+. /srv/extensions.sh
 # shellcheck source=deploy/os/media.sh
 . /srv/media.sh
 
@@ -26,6 +28,7 @@ archive initrd | zstd -q -9 >initrd.img
 make_tree root own overlay
 mkdir root/{boot,config,home,var}
 ln -s var/opt root/opt
+check_extensions root
 # So that the root hash identifies the whole image.
 { sha256sum "/boot/vmlinuz-$kernel" initrd.img && echo "$line"; } >root/usr/lib/muster-os/kernel
 add_debian_licences root initrd

@@ -11,6 +11,8 @@
 #   --components DIR     use this result of `musterctl components fetch`
 #   --overlay DIR        copy these files over the root
 #   --kernel-args TEXT   add to the kernel's command line
+#   --secure-boot DIR    sign for Secure Boot and the TPM, with this result of deploy/os/keys.sh
+#   --extension FILE     include this result of deploy/os/extension.sh; may be repeated
 #   --emulation          for tests without KVM: faster, and without the kernel's mitigations
 #   --key FILE           sign the release with this key (default: that of deploy/package.sh)
 #   --unsigned           do not sign it; `musterctl upgrade --image FILE --sign` can
@@ -20,11 +22,12 @@ set -euo pipefail
 shopt -s inherit_errexit
 umask 022
 fail() { echo "build.sh: $1" >&2 && exit "${2:-1}"; }
-usage() { sed -n '2,18s/^# \{0,1\}//p' "$0" >&2 && exit 64; }
+usage() { sed -n '2,20s/^# \{0,1\}//p' "$0" >&2 && exit 64; }
 
 repository=$(realpath -- "$(dirname -- "$0")/../..")
 all=raw,iso,pxe,release
 formats=$all out=$repository/dist version='' drivers=all kubernetes=yes components='' overlay='' arguments='' emulation=''
+keys='' extensions=()
 key=${XDG_CONFIG_HOME:-$HOME/.config}/muster-build/release.key
 while (($#)); do
   case $1 in
@@ -41,6 +44,8 @@ while (($#)); do
     --components) components=$(realpath -m -- "$2") ;;
     --overlay) overlay=$(realpath -e -- "$2") ;;
     --kernel-args) arguments=$2 ;;
+    --secure-boot) keys=$(realpath -m -- "$2") ;;
+    --extension) extensions+=("$(realpath -m -- "$2")") ;;
     --key) key=$(realpath -m -- "$2") ;;
     *) usage ;;
   esac
@@ -61,6 +66,8 @@ cd "$repository"
 . tests/common.sh
 # shellcheck source=deploy/os/debian.sh
 . deploy/os/debian.sh
+# shellcheck source=deploy/os/extensions.sh
+. deploy/os/extensions.sh
 # shellcheck source=deploy/package/licences.sh
 . deploy/package/licences.sh
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
@@ -90,6 +97,7 @@ programs=(etcd etcdutl) staged=(kube-apiserver kube-controller-manager kube-sche
   programs+=("${staged[@]}" containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap)
 for name in "${programs[@]}"; do install "$components/$name" "$own/usr/lib/muster"; done
 install -D -m 0644 deploy/kubernetes/pods.conf "$own/usr/lib/systemd/system/cri-containerd-.scope.d/50-muster.conf"
+stage_extensions "$own" "$keys" "${extensions[@]}"
 [[ ! $overlay ]] || cp -a "$overlay/." "$work/overlay"
 
 { read -r _ musterd && read -r _ _ level; } < <("$bin/musterd" --version)

@@ -40,12 +40,12 @@ modules() {
 
 # Makes the tree `initrd` or `root` from its lists, its directory here, and further directories.
 make_tree() {
-  local tree=$1 directory lists=("/srv/lists/$1.modules")
+  local tree=$1 directory lists=(/srv/lists/"$1"*.modules)
   mkdir -p "$tree"/{dev,etc,proc,run,sys,tmp,usr/{bin,sbin,lib,lib64}}
   for directory in bin sbin lib lib64; do ln -s usr/$directory "$tree/$directory"; done
-  entries /srv/lists/common.files "/srv/lists/$tree.files" | expand | copy_into "$tree"
-  [[ $tree == initrd ]] || lists+=(/srv/lists/initrd.modules)
-  [[ $drivers != all ]] || lists+=("${lists[@]/%.modules/.drivers}")
+  entries /srv/lists/common.files /srv/lists/"$tree"*.files | expand | copy_into "$tree"
+  [[ $tree == initrd ]] || lists+=(/srv/lists/initrd*.modules)
+  [[ $drivers != all ]] || lists+=(/srv/lists/@(initrd|"$tree")*.drivers)
   modules "${lists[@]}" | copy_into "$tree"
   depmod -b "$tree" "$kernel"
   for directory in /srv/common "/srv/$tree" "${@:2}" ${emulation:+/srv/emulation}; do

@@ -22,6 +22,9 @@ broken() {
   rm -r "$overlay"
 }
 
+# shellcheck source=tests/os/extension-images.sh
+. tests/os/extension-images.sh
+
 images_of() {
   local overlay
   case $1 in
@@ -29,8 +32,9 @@ images_of() {
       deploy/kubernetes/prepare.sh
       image full 1 --formats raw --components target/kubernetes
       ;;&
+    extensions) extension_images ;;
     image) small again 1 ;;&
-    image | cluster | fallback | install | adopt) small first 1 --formats raw,iso,pxe ;;&
+    image | cluster | fallback | install | adopt | platforms) small first 1 --formats raw,iso,pxe ;;&
     cluster | fallback | adopt) small second 2 ;;&
     fallback)
       broken panics 3 rdinit=/none

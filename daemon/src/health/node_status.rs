@@ -156,6 +156,7 @@ impl NodeStatusProvider {
             resources: None,
             architecture: std::env::consts::ARCH.to_owned(),
             boot: None,
+            os: None,
             machine_warnings: Vec::new(),
             name: self.name.to_string(),
             ready: waiting_for.is_none(),

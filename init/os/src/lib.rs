@@ -5,6 +5,7 @@
 pub mod console_addresses;
 mod data_disks;
 pub mod entries;
+pub mod extensions;
 pub mod guard;
 pub mod hardware;
 pub mod host;
@@ -14,6 +15,7 @@ pub mod maintenance;
 pub mod managed_files;
 mod network;
 pub mod paths;
+pub mod platform;
 pub mod run;
 pub mod seed;
 pub mod slot;

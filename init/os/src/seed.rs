@@ -43,6 +43,12 @@ pub struct Seed {
     pub was_erased: bool,
     /// Id of the token before a reset. With that one, the machine founds no cluster.
     pub former_token: Option<String>,
+    /// The platform that the image was made for. Without it, DMI decides.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub platform: Option<String>,
+    /// The base address of its metadata service, in place of the usual one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_url: Option<String>,
 }
 
 /// Omits the values: two are secrets.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub(super) use self::rules::check_interfaces;
 use super::api_access::is_only_floating;
 use super::field::{ChangeImpact, Field, MappingList};
-use super::fields::{NODE_FILE, os as fields};
+use super::fields::{NODE_FILE, machine, os as fields};
 use super::os::{
     Addressing, BondConfig, BridgeConfig, DataDisk, DataPartition, DeviceSelector, DiskSelector,
     HostConfig, InstallConfig, InterfaceConfig, KernelModule, RouteConfig, VlanConfig,
@@ -126,6 +126,7 @@ impl InstallConfig {
             },
             image: get(&fields::INSTALL_IMAGE, root),
             wipe: get(&fields::INSTALL_WIPE, root),
+            recovery_keys: get(&machine::RECOVERY_KEYS, root),
         }
     }
 }
@@ -144,6 +145,7 @@ impl HostConfig {
             }),
             kernel_args: given(&fields::KERNEL_ARGS, root),
             disks: items(&fields::DISKS, root, read_disk),
+            extensions: given(&fields::EXTENSIONS, root),
         }
     }
 
@@ -158,6 +160,7 @@ impl HostConfig {
             (fields::MODULES.path(), json!(self.modules)),
             (fields::KERNEL_ARGS.path(), json!(self.kernel_args)),
             (fields::DISKS.path(), json!(self.disks)),
+            (fields::EXTENSIONS.path(), json!(self.extensions)),
         ];
         let given = all.into_iter().filter(|(_, value)| !value.is_null());
         given.map(|(path, value)| (path.to_owned(), show(&value))).collect()

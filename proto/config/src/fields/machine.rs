@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use super::super::field::Patchability::{Always, ByMachine, ByName};
 use super::super::field::RestartTarget::{Etcd, Musterd};
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
-use super::super::limits::{MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_STATIC_PEERS, MAX_SUBNETS};
+use super::super::limits::{
+    MAX_ADDRESSES, MAX_DNS_SERVERS, MAX_HOST_ITEMS, MAX_STATIC_PEERS, MAX_SUBNETS,
+};
+use super::super::os::kinds;
 use super::super::value::HostPort;
 use super::super::{DEFAULT_STATE_DIR, SecretText, kind};
 use super::table;
@@ -110,6 +113,14 @@ table! {
         .disturbs(ChangeImpact::Restart(Musterd))
         .doc("Port on 127.0.0.1 at which an updater of the machine asks if it may restart it (FleetLock).")
         .example("3333");
+
+    RECOVERY_KEYS: Vec<String> =
+        Field::list("machine.systemDiskEncryption.recoveryKeys", &kinds::AGE_RECIPIENT, MAX_HOST_ITEMS, "no encryption")
+        .reject_empty("needs a public key; `musterctl os recovery-key FILE` makes one")
+        .patchable(Always)
+        .disturbs(ChangeImpact::Nothing)
+        .doc("Encrypts the configuration and the state on Muster OS. Each of these age keys can unlock them if the TPM refuses.")
+        .note("It needs a TPM 2.0 and a signed image, and must be in a machine's first configuration. Another system refuses it.");
 
     STATE_DIR: PathBuf =
         Field::with_default("machine.stateDir", &kind::PATH, DEFAULT_STATE_DIR)

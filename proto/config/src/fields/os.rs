@@ -212,6 +212,11 @@ table! {
         Field::list("machine.kernel.modules[].parameters", &kinds::WORD, MAX_HOST_ITEMS, ""),
         "Parameters, as `name=value`.");
 
+    EXTENSIONS: Vec<String> = at_boot(
+        Field::list("machine.extensions", &kinds::EXTENSION, MAX_HOST_ITEMS, ""),
+        "Extensions of the image to activate, by name.")
+        .set();
+
     DISKS: MappingList = at_boot(
         Field::items("machine.disks", MAX_HOST_ITEMS), "Further disks to partition and mount.")
         .note("Only an empty disk is partitioned, with ext4. Nothing is ever deleted or shrunk.");

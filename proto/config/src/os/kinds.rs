@@ -70,6 +70,25 @@ pub(crate) static MODULE: Kind<String> =
         if is_valid { word(text) } else { Err("must be a module's name, such as nbd".to_owned()) }
     });
 
+pub(crate) static EXTENSION: Kind<String> =
+    Kind::text(["name", "names"], "^[a-z0-9][a-z0-9-]*$", |text| {
+        let is_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        let is_valid =
+            (1..=63).contains(&text.len()) && !text.starts_with('-') && text.bytes().all(is_name);
+        let wrong = || format!("{} is not a name such as open-iscsi", quoted(text));
+        is_valid.then(|| text.to_owned()).ok_or_else(wrong)
+    });
+
+/// The private key is an easy mistake, so no message repeats the value.
+pub(crate) static AGE_RECIPIENT: Kind<String> =
+    Kind::text(["public key", "public keys"], "^age1[02-9ac-hj-np-z]{58}$", |text| {
+        let is_digit = |b: u8| b"023456789acdefghjklmnpqrstuvwxyz".contains(&b);
+        let digits = text.strip_prefix("age1").filter(|rest| rest.len() == 58);
+        let wrong = || "must be a public key of age, which begins with age1".to_owned();
+        let is_valid = digits.is_some_and(|digits| digits.bytes().all(is_digit));
+        is_valid.then(|| text.to_owned()).ok_or_else(wrong)
+    });
+
 pub(crate) static CIDR: Kind<String> =
     Kind::text(["address/prefix", "addresses with prefix"], "^[0-9A-Fa-f:.]+/[0-9]+$", |text| {
         let parsed = text.split_once('/').and_then(|(address, bits)| {

@@ -28,6 +28,8 @@ pub struct HostConfig {
     pub modules: Option<Vec<KernelModule>>,
     pub kernel_args: Option<Vec<String>>,
     pub disks: Option<Vec<DataDisk>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub extensions: Option<Vec<String>>,
 }
 
 /// An item of `machine.network.interfaces`.
@@ -113,13 +115,15 @@ pub struct DataPartition {
     pub size: Option<u64>,
 }
 
-/// `machine.install`, apart from the kernel's arguments.
+/// `machine.install` apart from the kernel's arguments, and the encryption of the disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InstallConfig {
     pub disk: Option<PathBuf>,
     pub selector: DiskSelector,
     pub image: Option<String>,
     pub wipe: bool,
+    /// Public keys of age; empty for a disk without encryption.
+    pub recovery_keys: Vec<String>,
 }
 
 impl InterfaceConfig {
@@ -143,6 +147,7 @@ impl HostConfig {
             modules: over.modules.or(self.modules),
             kernel_args: over.kernel_args.or(self.kernel_args),
             disks: over.disks.or(self.disks),
+            extensions: over.extensions.or(self.extensions),
         }
     }
 
@@ -154,6 +159,7 @@ impl HostConfig {
             modules: self.modules.clone().filter(|all| !all.is_empty()),
             kernel_args: self.kernel_args.clone().filter(|all| !all.is_empty()),
             disks: self.disks.clone().filter(|all| !all.is_empty()),
+            extensions: self.extensions.clone().filter(|all| !all.is_empty()),
             ..Self::default()
         }
     }

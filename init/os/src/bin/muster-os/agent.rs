@@ -13,7 +13,7 @@ use muster_os::run::{
 };
 use muster_os::stored::{self, MachineDefinition, hardware_name, is_member, token_id};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{entries, guard, hardware, host, install};
+use muster_os::{entries, guard, hardware, host, install, platform};
 use muster_types::NodeName;
 
 use crate::console::{log, show};
@@ -50,6 +50,7 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(|| listeners::announce(&udp, &machine));
         scope.spawn(|| machine.system.as_ref().map(keep_entries));
         scope.spawn(consent_to_new_admin);
+        scope.spawn(|| follow_platform(&machine));
         let mut shown = (String::new(), started);
         loop {
             advance(&machine, started.elapsed());
@@ -61,6 +62,27 @@ pub(crate) fn run() -> Result<(), String> {
             sleep(INTERVAL);
         }
     })
+}
+
+/// Takes the user data of a platform, for as long as the machine has never had a configuration.
+fn follow_platform(machine: &Machine) {
+    let is_wanted = || {
+        MachineDefinition::read().is_none()
+            && !machine.seed().was_erased
+            && !run_file(STORAGE_PROBLEM).exists()
+    };
+    platform::follow(&machine.seed(), is_wanted, |offered| {
+        let _progress = machine.progress();
+        if !is_wanted() {
+            return;
+        }
+        let taken = offered
+            .map(MachineDefinition::new)
+            .and_then(|definition| definition.config().and_then(|_| definition.store()));
+        if let Err(why) = taken {
+            write_file(run_file(CONFIG_PROBLEM), why, PRIVATE_MODE).unwrap_or_else(|why| log(&why));
+        }
+    });
 }
 
 /// Follows the boot record and the configuration, for as long as the machine runs.
@@ -185,6 +207,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
         }
         return Ok(hand_over(&disk.path));
     }
+    platform::waits_for().map_or(Ok(()), Err)?;
     let Some(definition) = definition else {
         let problem = Some(read_text(run_file(CONFIG_PROBLEM))).filter(|why| !why.is_empty());
         let problem = problem.map(|why| format!("; the one it was given is wrong: {why}"));
@@ -207,8 +230,11 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     }
 }
 
-/// Returns the name in a DHCP lease, or else that of the hardware.
+/// Returns the name of the platform or in a DHCP lease, or else that of the hardware.
 fn choose_name(config: &NodeConfig, elapsed: Duration) -> Result<NodeName, String> {
+    if let Some(name) = platform::hostname() {
+        return Ok(name);
+    }
     let leases: Vec<_> =
         names_in(LEASES).iter().map(|name| read_text(Path::new(LEASES).join(name))).collect();
     let is_static =
