@@ -10,19 +10,21 @@
 # --kubernetes, likewise, runs Kubernetes on four machines in namespaces instead, and opens a shell. It needs root.
 # --docker, likewise, runs Kubernetes in four containers, and adds it to your kubeconfig.
 # --os, likewise, boots Muster OS in QEMU, upgrades it, and falls back from a broken image. It needs root.
+# --os --secure also uses Secure Boot and an encrypted disk, and recovers from a cleared TPM.
 #
 # MUSTER_BIN=DIR takes musterd and musterctl from DIR instead of building them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 name=demo
-check='' upgrade='' kubernetes='' docker='' os=''
+check='' upgrade='' kubernetes='' docker='' os='' secure=()
 case "${1:-}" in
   --upgrade) upgrade=1 && shift ;;
   --kubernetes) kubernetes=1 && shift ;;
   --docker) docker=1 && shift ;;
   --os) os=1 && shift ;;
 esac
+[[ ! $os || ${1:-} != --secure ]] || { secure=("$1") && shift; }
 # Directory of the key for etcdctl, next to the cluster's directory.
 state=${XDG_STATE_HOME:-}
 [[ $state == /* ]] || state=${HOME:-}/.local/state
@@ -34,7 +36,7 @@ case "${1:-}" in
     rm -rf "$credentials"
     exec "${MUSTER_BIN:-target/debug}/musterctl" cluster destroy "$name"
     ;;
-  *) sed -n '2,14s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  *) sed -n '2,15s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
@@ -53,7 +55,7 @@ fi
 muster=$bin/musterctl
 
 [[ ! $docker ]] || exec deploy/docker/demo.sh "$bin" "$@"
-[[ ! $os ]] || exec deploy/os/demo.sh "$bin" "$@"
+[[ ! $os ]] || exec deploy/os/demo.sh "$bin" "${secure[@]}" "$@"
 if [[ $kubernetes ]]; then
   deploy/kubernetes/prepare.sh
   as_root=()

@@ -10,6 +10,7 @@
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
 #   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
+#   secure-install   the same from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset
 #   extensions   qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback
 #   platforms    NoCloud, and a metadata service; bad user data
 #
@@ -22,7 +23,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster fallback install adopt kubernetes secure extensions platforms)
+repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms)
 
 if [[ ${1-} == --inside ]]; then
   work=$(mktemp -d) images=$MUSTER_OS_IMAGES
@@ -37,8 +38,9 @@ if [[ ${1-} == --inside ]]; then
 fi
 
 (($#)) || set -- "${parts[@]}"
-for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,17s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
-deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,18s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm \
+  cryptsetup-bin age efitools mtools python3-cryptography
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then
   MUSTER_OS_IMAGES=$(mktemp -d)
   trap 'rm -rf "$MUSTER_OS_IMAGES"' EXIT

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the root, the initrd, the UKI and the media. build.sh runs it in the Debian tree, with this directory at /srv,
-# its work directory at /mnt, and its options as variables.
+# its work directory at /mnt, the owner's keys at /opt, and its options as variables.
 # shellcheck disable=SC2154
 set -euo pipefail
 shopt -s inherit_errexit extglob
@@ -38,9 +38,11 @@ cp root/usr/share/muster/sbom.cdx.json $made.cdx.json
 uuid=6d757374-6572-4f53-8000-000000000000
 mkfs.erofs --quiet --all-root -x-1 -T "$SOURCE_DATE_EPOCH" -U $uuid -zzstd,3 -C65536 release/os-root root
 hash=$(veritysetup format --salt 00 --uuid $uuid release/os-root release/os-verity | sed -n 's/^Root hash:\s*//p')
-make_uki release/os-kernel "roothash=$hash $line" initrd.img
+make_uki release/os-kernel "roothash=$hash $line" --initrd initrd.img "${policy[@]}"
+make_loader
 jq -n --arg version "$version" --argjson level "$level" --arg etcd "$etcd" --arg hash "$hash" --arg line "$line" \
-  '{$version, featureLevel: $level, $etcd, rootHash: $hash, commandLine: "roothash=\($hash) \($line)"}' >release/os
+  --arg key "${keys:+$(sha256sum <"$keys/pcr.pub")}" '{$version, featureLevel: $level, $etcd, rootHash: $hash,
+    commandLine: "roothash=\($hash) \($line)"} + if $key == "" then {} else {pcrKey: $key[:64]} end' >release/os
 cp release/os $made.json
 echo "root: $(($(stat -c %s release/os-root) / 1000000)) MB, hash $hash"
 

@@ -57,6 +57,9 @@ done
 [[ $arguments != *[[:cntrl:]]* ]] || fail 'expected --kernel-args on one line' 64
 [[ $key != "$out"/* && $key != "$repository"/* ]] ||
   fail 'the key would be published with the images or the source: give another --key' 64
+for name in db.key db.crt pcr.key pcr.pub PK.auth KEK.auth db.auth; do
+  [[ ! $keys || -r $keys/$name ]] || fail "$keys has no $name: deploy/os/keys.sh DIR makes the keys" 64
+done
 [[ $(uname -m) == x86_64 ]] || fail 'Muster OS is built on x86-64, for x86-64'
 ((EUID == 0)) || fail 'it enters a Debian tree: run it as root'
 bin=${MUSTER_BIN:+$(realpath -m -- "$MUSTER_BIN")}
@@ -97,6 +100,7 @@ programs=(etcd etcdutl) staged=(kube-apiserver kube-controller-manager kube-sche
   programs+=("${staged[@]}" containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap)
 for name in "${programs[@]}"; do install "$components/$name" "$own/usr/lib/muster"; done
 install -D -m 0644 deploy/kubernetes/pods.conf "$own/usr/lib/systemd/system/cri-containerd-.scope.d/50-muster.conf"
+[[ ! $keys ]] || install -D -m 0644 "$keys/pcr.pub" "$own/usr/lib/muster-os/pcr.pub"
 stage_extensions "$own" "$keys" "${extensions[@]}"
 [[ ! $overlay ]] || cp -a "$overlay/." "$work/overlay"
 
@@ -113,8 +117,10 @@ stage_licences "$own" x86_64-unknown-linux-gnu musterd muster-boot muster-os
 # shellcheck disable=SC2016 # the inner shell expands them
 step "image $version" unshare --mount sh -ec 'mount --bind -o ro "$1" "$1" && mount --bind "$2" "$1/mnt" &&
   mount --bind -o ro deploy/os "$1/srv" && mount -t tmpfs tmpfs "$1/tmp" && mount --rbind /dev "$1/dev" &&
-  mount -t proc proc "$1/proc" && tree=$1 && shift 2 && exec chroot "$tree" env -i "$@" /srv/assemble.sh' \
-  sh "$debian" "$work" PATH=/usr/sbin:/usr/bin TMPDIR=/mnt SOURCE_DATE_EPOCH="$SOURCE_DATE_EPOCH" version="$version" \
+  mount -t proc proc "$1/proc" && { [ -z "$3" ] || mount --bind -o ro "$3" "$1/opt"; } &&
+  tree=$1 && shift 3 && exec chroot "$tree" env -i "$@" /srv/assemble.sh' \
+  sh "$debian" "$work" "$keys" keys="${keys:+/opt}" \
+  PATH=/usr/sbin:/usr/bin TMPDIR=/mnt SOURCE_DATE_EPOCH="$SOURCE_DATE_EPOCH" version="$version" \
   level="$level" formats="$formats" drivers="$drivers" arguments="$arguments" emulation="$emulation" \
   etcd="$("$components/etcd" --version | sed -n 's/^etcd Version: //p')"
 

@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
 # `deploy/demo.sh --os`. It builds the images, and then runs itself with --run. Both need root.
 #
-#   demo.sh [--run] BIN [--check]
+#   demo.sh [--run] BIN [--secure] [--check]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 run=''
 [[ $1 != --run ]] || { run=1 && shift; }
-bin=$1 check=${2:-} name=demo options=() images=$PWD/target/os-demo
+bin=$1 secure=''
+shift
+[[ ${1:-} != --secure ]] || { secure=$1 && shift; }
+check=${1:-} name=demo options=() images=$PWD/target/os-demo
 first=0.1.0+os.1 good=0.1.0+os.2 broken=0.1.0+os.3
 export PATH=$bin:$PATH
 # shellcheck source=deploy/show.sh
 . deploy/show.sh
 
 if [[ ! $run ]]; then
-  deploy/prerequisites.sh qemu-system-x86 ovmf iproute2
+  deploy/prerequisites.sh qemu-system-x86 ovmf iproute2 ${secure:+swtpm socat}
   # An emulated machine is too slow for unoptimised programs.
   # shellcheck source=tests/common.sh
   . tests/common.sh
@@ -22,6 +25,10 @@ if [[ ! $run ]]; then
   ((EUID == 0)) || as_root=(sudo -H)
   options=(--drivers virtio --no-kubernetes --unsigned)
   [[ -e /dev/kvm && ! $check ]] || options+=(--emulation)
+  if [[ $secure ]]; then
+    [[ -d $images/keys ]] || show "${as_root[@]}" deploy/os/keys.sh "$images/keys"
+    options+=(--secure-boot "$images/keys")
+  fi
   build() {
     show "${as_root[@]}" env PATH="$PATH" MUSTER_BIN=target/emulation deploy/os/build.sh --out "$images/$1" --version "$1" "${options[@]}" "${@:2}"
   }
@@ -29,7 +36,7 @@ if [[ ! $run ]]; then
   build "$good" --formats release
   build "$broken" --formats release --kernel-args rdinit=/none
   # The check has a network and mounts of its own.
-  exec "${as_root[@]}" ${check:+unshare --net --mount} deploy/os/demo.sh --run "$bin" ${check:+"$check"}
+  exec "${as_root[@]}" ${check:+unshare --net --mount} deploy/os/demo.sh --run "$bin" ${secure:+"$secure"} ${check:+"$check"}
 fi
 
 fail() {
@@ -68,10 +75,14 @@ if [[ $check ]]; then
 fi
 
 show musterctl cluster create --provider qemu --image "$images/$first/muster-os-amd64.raw" --name "$name" \
-  --control-planes 1 --workers 0 --no-kubernetes "${options[@]}"
+  --control-planes 1 --workers 0 --no-kubernetes "${options[@]}" ${secure:+"$secure"}
 show musterctl cluster show "$name"
 console=$(musterctl cluster show "$name" -o json | sed -n 's/.*"log": *"\([^"]*\)".*/\1/p')
 expect_release "$first"
+if [[ $secure ]]; then
+  show musterctl status --timeout 3m
+  [[ $(musterctl status --timeout 3m) =~ cp-1\ +on\ +LUKS2 ]] || fail 'the node lacks Secure Boot or encryption'
+fi
 
 printf '\nAn upgrade writes the other slot, and reboots into it.\n'
 upgrade "$good"
@@ -82,6 +93,20 @@ if upgrade "$broken"; then fail 'a broken image was accepted'; fi
 show grep -a -m 1 'Kernel panic' "$console" || fail 'the broken image was never booted'
 expect_release "$good"
 show musterctl rollout abort --timeout 3m
+
+if [[ $secure ]]; then
+  printf '\nThe TPM is cleared. The machine stays locked until it gets its recovery key, and then seals again.\n'
+  address=$(musterctl cluster show "$name" -o json | sed -n 's/.*"address": *"\([^"]*\)".*/\1/p')
+  show musterctl cluster stop "$name"
+  show deploy/os/clear-tpm.sh "${console%/*}/tpm"
+  # It ends when the node is healthy.
+  musterctl cluster start "$name" &
+  until [[ $(musterctl discover 2>&1) == *'is locked'* ]]; do kill -0 $! 2>/dev/null || fail 'the machine was not locked'; done
+  show musterctl discover
+  show musterctl os unlock "$address" --recovery-key "${console%/*/*}/recovery.key"
+  wait $!
+  expect_release "$good"
+fi
 
 if [[ $check ]]; then
   show musterctl cluster destroy "$name"

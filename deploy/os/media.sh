@@ -2,26 +2,40 @@
 # shellcheck disable=SC2154 # variables of assemble.sh
 # The UKIs, the raw disk and the ISO; sourced.
 
-loader=/usr/lib/systemd/boot/efi/systemd-bootx64.efi
+signing=() policy=()
+if [[ $keys ]]; then
+  # A kernel with this signature would start with any initrd, which could replay the measurements of a UKI.
+  signing=(--signtool sbsign --secureboot-private-key "$keys/db.key" --secureboot-certificate "$keys/db.crt" --no-sign-kernel)
+  # The TPM unseals only in this phase: init/os/src/tpm.rs. A live UKI has no policy, so it unseals nothing.
+  policy=(--pcr-private-key "$keys/pcr.key" --pcr-public-key "$keys/pcr.pub" --pcr-banks sha256 --phases enter-initrd)
+fi
 
-# Arguments: the file, the command line, the initrds.
+# Arguments: the file, the command line, options of ukify.
 make_uki() {
-  local initrds=("${@:3}")
   ukify build --output "$1" --linux "/boot/vmlinuz-$kernel" --uname "$kernel" --cmdline "$2" --os-release @os-release \
-    "${initrds[@]/#/--initrd=}" &>ukify.log || { cat ukify.log >&2 && return 1; }
+    "${signing[@]}" "${@:3}" &>ukify.log || { cat ukify.log >&2 && return 1; }
+}
+
+# Makes the directory `loader` with the files of an ESP that belong to no slot.
+make_loader() {
+  local program=loader/EFI/BOOT/BOOTX64.EFI
+  install -D /usr/lib/systemd/boot/efi/systemd-bootx64.efi $program
+  install -D -t loader/loader /srv/loader.conf
+  [[ $keys ]] || return 0
+  install -D -t loader/loader/keys/auto "$keys"/{PK,KEK,db}.auth
+  sbsign --key "$keys/db.key" --cert "$keys/db.crt" --output $program $program &>sbsign.log || { cat sbsign.log >&2 && return 1; }
 }
 
 # Only slot A. The first boot adds the other partitions.
 make_raw() {
-  local uuids
-  mkdir -p esp/{EFI/{BOOT,muster},loader/entries} repart.d
-  cp $loader esp/EFI/BOOT/BOOTX64.EFI
-  cp /srv/loader.conf esp/loader
+  local uuids entry=esp/loader/entries/muster-1+3.conf
+  cp -r loader esp
+  mkdir -p esp/{EFI/muster,loader/entries} repart.d
   cp release/os-kernel esp/EFI/muster/a.efi
   cp release/os esp/EFI/muster/a.json
   # As init/os/src/entries.rs writes it.
-  printf '%s\n' "title Muster OS $version" 'efi /EFI/muster/a.efi' "options roothash=$hash $line muster.extra=" \
-    >esp/loader/entries/muster-1+3.conf
+  printf '%s\n' "title Muster OS $version" 'efi /EFI/muster/a.efi' >"$entry"
+  [[ $keys ]] || echo "options roothash=$hash $line muster.extra=" >>"$entry"
   mapfile -t uuids < <(fold -w 32 <<<"$hash")
   cp root/usr/lib/muster-os/repart.d/[1-4]0-*.conf repart.d
   echo CopyFiles=/mnt/esp:/ >>repart.d/10-esp.conf
@@ -32,24 +46,30 @@ make_raw() {
     "$made.raw" &>repart.log || { cat repart.log >&2 && return 1; }
 }
 
-# One file with everything. Its second initrd is not compressed, so that `musterctl os image` finds the seed.
+# One file with everything. Its second initrd is not compressed, so that `musterctl os image` finds the seed. That
+# would break a signature, so a signed one gets its seed as a credential from the ISO.
 make_live() {
   mkdir -p live/{etc,live,usr/lib/tmpfiles.d} live/muster-live
   ln release/os-root release/os-verity live/live
-  cp release/os release/os-kernel seed /srv/loader.conf live/muster-live
-  cp $loader live/muster-live/loader.efi
+  cp -r release/os release/os-kernel loader live/muster-live
+  [[ $keys ]] || cp seed live/muster-live
   echo "root /live/os-root /live/os-verity $hash panic-on-corruption,x-initrd.attach" >live/etc/veritytab
-  echo 'C /run/muster-live 0700 - - - /muster-live' >live/usr/lib/tmpfiles.d/muster-live.conf
+  printf 'C /run/%s\n' 'muster-live 0700 - - - /muster-live' \
+    'muster-live/seed - - - - /.extra/global_credentials/muster-seed.cred' >live/usr/lib/tmpfiles.d/muster-live.conf
   archive live >live.img
-  make_uki live.efi "root=/dev/mapper/root $line" initrd.img live.img
+  make_uki live.efi "root=/dev/mapper/root $line" --initrd initrd.img --initrd live.img
 }
 
 # The FAT image is a file of the ISO, and also a partition for a USB stick.
 make_iso() {
   mkdir iso
-  mkfs.fat -C --invariant -n MUSTER iso/efi.img $(($(stat -c %s live.efi) / 1000 + 4096 & ~31)) >/dev/null
+  mkfs.fat -C --invariant -n MUSTER iso/efi.img $(($(stat -c %s live.efi) / 1000 + 6144 & ~31)) >/dev/null
   mmd -i iso/efi.img ::EFI ::EFI/BOOT
   mcopy -i iso/efi.img live.efi ::EFI/BOOT/BOOTX64.EFI
+  if [[ $keys ]]; then
+    mmd -i iso/efi.img ::loader ::loader/credentials
+    mcopy -i iso/efi.img seed ::loader/credentials/muster-seed.cred
+  fi
   xorriso -report_about SORRY -as mkisofs -V MUSTER_OS -e efi.img -no-emul-boot -efi-boot-part --efi-boot-image \
     -o "$made.iso" iso 2>iso.log || { cat iso.log >&2 && return 1; }
 }

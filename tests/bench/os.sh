@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # `tests/bench.sh os`: the time from power-on to `musterctl health`, and the memory in use. Muster OS and Debian with
-# the package take turns on the same emulated machine, with the same programs. MUSTER_OS_IMAGES: as in tests/os.sh.
+# the package take turns on the same emulated machine, with the same programs; Muster OS also with Secure Boot and
+# encryption. MUSTER_OS_IMAGES: as in tests/os.sh.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/common.sh
@@ -17,10 +18,10 @@ if [[ ${1-} != --inside ]]; then
   trap 'rm -rf "$work"' EXIT
   export MUSTER_OS_IMAGES=${MUSTER_OS_IMAGES:-$work}
   {
-    deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 e2fsprogs
+    deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 e2fsprogs swtpm
     [[ ${MUSTER_BIN-} ]] || cargo build --locked -p musterctl
     prepare_emulation
-    images_of install
+    images_of secure-install
     deploy/kubernetes/prepare.sh
     MUSTER_BIN=target/emulation deploy/package.sh --fast --formats deb --components target/kubernetes --out "$work/dist" --key "$work/key"
     debian_base iptables nftables conntrack kmod procps
@@ -41,16 +42,16 @@ export MUSTER_CONFIG=$work/contexts
 start_network
 
 new_cluster() {
-  rm -rf lab contexts
-  musterctl init lab --control-planes 1
+  rm -rf lab contexts 1.disk 1.tpm
+  musterctl init lab --control-planes 1 "$@"
   musterctl context endpoints 10.99.0.11
 } &>/dev/null
 
-# Boots machine 1 twice, and prints a row for each boot. Arguments: the system's name, further options of QEMU.
+# Boots machine 1 four times, and prints a row for each boot. Arguments: the system's name, further options of QEMU.
 measure() {
   local boot from
   rm -f 1.vars
-  for boot in first later; do
+  for boot in first later later later; do
     from=$SECONDS
     power_on 1 "${@:2}"
     eventually 1200 musterctl --timeout 2s health
@@ -67,6 +68,13 @@ new_cluster
 make_disk 1 lab/node.yaml &>/dev/null
 measure 'Muster OS'
 
+for size in 8G 2T; do
+  new_cluster --encrypt
+  musterctl os image --config lab/node.yaml --from "$(built signed raw)" -o 1.disk &>/dev/null
+  truncate -s $size 1.disk && mkdir 1.tpm
+  measure "… with Secure Boot and encryption, $size"
+done
+
 # Debian is favoured: it is installed already, and needs no boot loader.
 new_cluster
 mkdir -p root/dev
@@ -78,7 +86,6 @@ systemctl --quiet --root root mask systemd-timesyncd
 install -m 0600 lab/node.yaml root/root
 printf '%s\n' '#!/bin/sh' '[ -e /opt/muster-node ] || systemd-run --no-block musterd install --config /root/node.yaml' |
   install /dev/stdin root/etc/rc.local
-rm 1.disk
 mkfs.ext4 -q -d root 1.disk 8G >/dev/null
 measure Debian -kernel root/vmlinuz -initrd root/initrd.img \
   -append 'root=/dev/vda rw quiet console=ttyS0 mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests'

@@ -12,13 +12,14 @@ image() {
 
 small() { image "$@" --drivers virtio --no-kubernetes; }
 
-# An image with programs that only fail, which also makes it quick to send. A fourth argument is a line for tmpfiles.d.
+# An image with programs that only fail, which also makes it quick to send. A fourth argument is a line for tmpfiles.d,
+# and further ones are options.
 broken() {
   local overlay name
   overlay=$(mktemp -d)
   for name in bin/musterd lib/muster/etcd lib/muster/etcdutl; do install -D /bin/false "$overlay/usr/$name"; done
   [[ ! ${4-} ]] || install -D -m 0644 /dev/stdin "$overlay/usr/lib/tmpfiles.d/broken.conf" <<<"$4"
-  small "$1" "$2" --overlay "$overlay" --kernel-args "$3"
+  small "$1" "$2" --overlay "$overlay" --kernel-args "$3" "${@:5}"
   rm -r "$overlay"
 }
 
@@ -26,15 +27,28 @@ broken() {
 . tests/os/extension-images.sh
 
 images_of() {
-  local overlay
+  local overlay name
   case $1 in
     image | kubernetes)
       deploy/kubernetes/prepare.sh
       image full 1 --formats raw --components target/kubernetes
       ;;&
+    secure | secure-install)
+      for name in owner other; do [[ -d $MUSTER_OS_IMAGES/$name ]] || deploy/os/keys.sh "$MUSTER_OS_IMAGES/$name" >/dev/null; done
+      small signed 1 --secure-boot "$MUSTER_OS_IMAGES/owner" --formats raw,iso,pxe
+      ;;&
+    secure)
+      small signed-second 2 --secure-boot "$MUSTER_OS_IMAGES/owner"
+      broken no-tpm 3 initcall_blacklist=crb_acpi_driver_init '' --secure-boot "$MUSTER_OS_IMAGES/owner"
+      broken unsigned 4 loglevel=4
+      unpack_packages trixie target/virt-firmware python3-virt-firmware
+      # The firmware would start it, and the TPM would not unseal for it.
+      cp "$MUSTER_OS_IMAGES"/owner/db.* "$MUSTER_OS_IMAGES/other"
+      broken other-policy 5 loglevel=4 '' --secure-boot "$MUSTER_OS_IMAGES/other"
+      ;;
     extensions) extension_images ;;
     image) small again 1 ;;&
-    image | cluster | fallback | install | adopt | platforms) small first 1 --formats raw,iso,pxe ;;&
+    image | cluster | fallback | install | adopt | platforms | secure-install) small first 1 --formats raw,iso,pxe ;;&
     cluster | fallback | adopt) small second 2 ;;&
     fallback)
       broken panics 3 rdinit=/none

@@ -52,15 +52,22 @@ add_card() {
 }
 
 # Starts machine N. Its disk is $work/N.disk. Arguments: N, further options of QEMU.
+# With the directory $work/N.tpm, it has a TPM and Secure Boot, at first in setup mode.
 power_on() {
-  local n=$1 card=()
+  local n=$1 card=() firmware=OVMF_CODE_4M.fd
+  if [[ -d $work/$n.tpm ]]; then
+    swtpm socket --tpm2 --daemon --tpmstate "dir=$work/$n.tpm" --ctrl "type=unixio,path=$work/$n.swtpm" --pid "file=$work/tpm$n.pid"
+    firmware=OVMF_CODE_4M.secboot.fd
+    set -- "$@" -machine smm=on -global driver=cfi.pflash01,property=secure,value=on -chardev "socket,id=swtpm,path=$work/$n.swtpm" \
+      -tpmdev emulator,id=tpm,chardev=swtpm -device tpm-crb,tpmdev=tpm
+  fi
   add_card "tap$n" "52:54:00:00:00:0$n"
   [[ -e $work/$n.vars ]] || cp /usr/share/OVMF/OVMF_VARS_4M.fd "$work/$n.vars"
   qemu-system-x86_64 -machine q35 -cpu qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq -m "${memory:-1536}" \
     -nodefaults -display none -daemonize -pidfile "$work/$n.pid" -uuid "00000000-0000-4000-8000-00000000000$n" \
     -chardev "file,id=console,path=$work/$n.console,append=on" -serial chardev:console \
     -monitor "unix:$work/$n.monitor,server,nowait" -device i6300esb -device virtio-rng-pci "${card[@]}" \
-    -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd \
+    -drive "if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/$firmware" \
     -drive "if=pflash,format=raw,file=$work/$n.vars" "${@:2}" \
     -drive "if=none,id=disk,format=raw,cache=unsafe,discard=unmap,file=$work/$n.disk" \
     -device "virtio-blk-pci,drive=disk,serial=system-$n,bootindex=1"
@@ -72,6 +79,7 @@ cut_power() {
   kill -KILL "$pid" 2>/dev/null || true
   tail --pid "$pid" -s 0.1 -f /dev/null
   rm -f "$work/$1.pid"
+  cut_power "tpm$1"
 }
 
 # Ends everything that was started here.
@@ -96,6 +104,7 @@ monitor() { socat - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r'; }
 power_off() {
   monitor "$1" system_powerdown >/dev/null
   eventually 300 test ! -e "$work/$1.pid"
+  cut_power "tpm$1"
 }
 
 console() { tr -d '\r' <"$work/$1.console"; }

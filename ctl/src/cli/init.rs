@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 
 use super::context::report_context_switch;
 use super::failure::{CommandError, CommandFailure, ExitCode};
+use super::os::{RECOVERY_KEY, add_encryption};
 use super::parse;
 use super::release_keys::{NewReleaseKeys, ReleaseKeyChoice, ReleaseKeysError};
 use crate::context::{ContextError, ContextFile, ContextStore, RELEASE_KEY, new_files};
@@ -38,6 +39,9 @@ pub(crate) struct Init {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse::founders,
         allow_negative_numbers = true)]
     control_planes: u8,
+    /// Let Muster OS encrypt its disks, and write recovery.key; needs a TPM and a signed image
+    #[arg(long)]
+    encrypt: bool,
     #[command(flatten)]
     options: InitOptions,
 }
@@ -196,7 +200,11 @@ impl Init {
     }
 
     fn write(self, store: &ContextStore, endpoints: &[String]) -> Result<InitView, InitError> {
-        let documents = |plan: &NewCluster| Ok(vec![(NODE_FILE, plan.document()?)]);
+        let documents = |plan: &NewCluster| {
+            let mut node_file = plan.document()?;
+            let key = self.encrypt.then(|| (RECOVERY_KEY, add_encryption(&mut node_file)));
+            Ok([(NODE_FILE, node_file)].into_iter().chain(key).collect())
+        };
         self.options.write((&self.name, self.control_planes), store, endpoints, documents)
     }
 }
@@ -359,6 +367,7 @@ mod tests {
         Init {
             name: name.parse().unwrap(),
             control_planes: 3,
+            encrypt: false,
             options: InitOptions {
                 founders: Vec::new(),
                 out: Some(out),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use muster_messages::operator::{
-    AuditEntry, BootStatus, MembersReply, NodeStatusReply, StatusReply, Unit, unit,
+    AuditEntry, BootStatus, MembersReply, NodeStatusReply, OsStatus, StatusReply, Unit, unit,
 };
 use muster_types::text::sanitize;
 use muster_types::wire::NOT_ASKED;
@@ -117,6 +117,25 @@ pub(super) struct NodeView {
     boot: Option<BootView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    os: Option<OsView>,
+}
+
+/// The protection and the additions of a machine of Muster OS.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OsView {
+    secure_boot: bool,
+    encrypted: bool,
+    platform: Option<String>,
+    extensions: Vec<String>,
+}
+
+impl From<OsStatus> for OsView {
+    fn from(os: OsStatus) -> Self {
+        let OsStatus { secure_boot, encrypted, platform, extensions } = os;
+        Self { secure_boot, encrypted, platform: non_empty(platform), extensions }
+    }
 }
 
 /// The slots of a node under `muster-init`.
@@ -174,6 +193,19 @@ impl NodeView {
         let name = self.name.as_ref()?;
         // The texts are the node's own.
         Some(sanitize(&format!("{name} runs {} (slot {}) {state}", boot.release, boot.slot)))
+    }
+
+    /// Returns the row of a machine of Muster OS. The texts are the node's own.
+    fn os_row(&self) -> Option<[String; 5]> {
+        let os = self.os.as_ref()?;
+        let cells = [
+            self.name.as_deref()?,
+            if os.secure_boot { "on" } else { "off" },
+            if os.encrypted { "LUKS2, TPM" } else { "none" },
+            os.platform.as_deref().unwrap_or_default(),
+            &os.extensions.join(", "),
+        ];
+        Some(cells.map(|cell| or_dash(sanitize(cell))))
     }
 
     /// Returns a line for each problem of the machine. The texts are the node's own.
@@ -245,6 +277,7 @@ impl From<NodeStatusReply> for NodeView {
             leaves: reply.leaves.into_iter().map(LeafView::from).collect(),
             boot: reply.boot.map(BootView::from),
             warnings: reply.machine_warnings,
+            os: reply.os.map(OsView::from),
         }
     }
 }
@@ -307,6 +340,7 @@ impl StatusView {
             release: None,
             disk_commit_us: None,
             warnings: Vec::new(),
+            os: None,
         };
         let mut all: Vec<NodeView> = nodes
             .into_iter()
@@ -341,6 +375,11 @@ impl Render for StatusView {
             ]
         });
         let mut nodes = table(["NAME", "READY", "VERSION", "UNITS", "WAITS FOR"], rows);
+        let machines: Vec<_> = self.nodes.iter().filter_map(NodeView::os_row).collect();
+        if !machines.is_empty() {
+            let head = ["MUSTER OS", "SECURE BOOT", "ENCRYPTION", "PLATFORM", "EXTENSIONS"];
+            nodes = [nodes, table(head, machines)].join("\n\n");
+        }
         let lines: Vec<_> =
             self.nodes.iter().flat_map(NodeView::last_lines).take(MAX_LAST_LINES).collect();
         if !lines.is_empty() {

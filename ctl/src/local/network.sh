@@ -46,6 +46,12 @@ case $1 in
     in_bridge link show "$3" &>/dev/null || in_bridge tuntap add "$3" mode tap
     in_bridge link set "$3" up master lan
     cd "$4"
+    if [[ -d tpm ]]; then
+      rm -f tpm/swtpm.sock
+      # It ends with this process, which becomes QEMU.
+      setpriv --pdeathsig TERM swtpm socket --tpm2 --tpmstate dir=tpm --ctrl type=unixio,path=tpm/swtpm.sock &
+      until [[ -S tpm/swtpm.sock ]]; do kill -0 $! && sleep 0.02 || exit; done
+    fi
     exec nsenter --net --target "$bridge" "${@:5}"
     ;;
   # check PROGRAMS ADDRESS COMMAND...: runs a command with a node's programs and address, likewise in new namespaces.

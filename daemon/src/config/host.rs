@@ -225,9 +225,8 @@ fn apply_stored() -> Result<HostOutcome, String> {
     let (booted, mut problems) = host::booted();
     problems.extend(host::network_problem(&config).map(|why| (NETWORK.to_owned(), why)));
     let mut wanted = config.at_boot();
-    if guard::have_failed(wanted.kernel_args.as_deref().unwrap_or_default()) {
-        let why = "the machine did not boot with these, so it has those from before".to_owned();
-        problems.insert("machine.install.extraKernelArgs".to_owned(), why);
+    if let Some(why) = guard::refusal(wanted.kernel_args.as_deref().unwrap_or_default()) {
+        problems.insert("machine.install.extraKernelArgs".to_owned(), why.to_owned());
         wanted.kernel_args.clone_from(&booted.kernel_args);
     }
     Ok(HostOutcome { problems, needs_reboot: wanted != booted })

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use muster_boot::BootSlot;
 use muster_files::PRIVATE_MODE;
@@ -17,7 +18,7 @@ const DIRECTORY: &str = "loader/entries";
 /// The word before the arguments of the configuration in the kernel's command line.
 const MARKER: &str = "muster.extra=";
 
-/// The word in the command line of an entry on trial. `muster-trial.timer` looks for it too.
+/// The word that marks an entry on trial.
 const ON_TRIAL: &str = "muster.trial=1";
 
 /// Boots of a new image, and boots in a row of a good one that end before it is checked.
@@ -49,12 +50,15 @@ impl BootEntry {
     }
 
     fn text(&self, image: &OsImage) -> String {
-        let OsImage { version, command_line, .. } = image;
+        let OsImage { version, command_line, pcr_key, .. } = image;
         let (slot, arguments) = (self.slot, self.arguments.join(" "));
         let trial = if self.is_on_trial { ON_TRIAL } else { "" };
-        format!(
-            "title Muster OS {version}\nefi /EFI/muster/{slot}.efi\noptions {command_line} {trial} {MARKER} {arguments}\n"
-        )
+        // A signed UKI ignores options, and the TPM would refuse a boot that has any.
+        let last = match pcr_key {
+            Some(_) => format!("# {trial}"),
+            None => format!("options {command_line} {trial} {MARKER} {arguments}"),
+        };
+        format!("title Muster OS {version}\nefi /EFI/muster/{slot}.efi\n{last}\n")
     }
 }
 
@@ -65,7 +69,7 @@ impl StoredEntry {
         let after = |prefix| text.lines().find_map(|line| line.strip_prefix(prefix));
         let entry = BootEntry {
             slot: after("efi /EFI/muster/")?.strip_suffix(".efi")?.parse().ok()?,
-            arguments: arguments_in(after("options ")?),
+            arguments: arguments_in(after("options ").unwrap_or_default()),
             is_on_trial: text.contains(ON_TRIAL),
         };
         let tries_left = counter.split('-').next()?.parse().ok()?;
@@ -88,14 +92,36 @@ pub fn booted_arguments() -> Vec<String> {
 
 /// Returns true if this boot is of an entry on trial.
 pub fn is_trial_boot() -> bool {
-    read_text("/proc/cmdline").contains(ON_TRIAL)
+    static FOUND: LazyLock<bool> = LazyLock::new(|| {
+        let counted = read_loader_variable("LoaderBootCountPath").unwrap_or_default();
+        read_text("/proc/cmdline").contains(ON_TRIAL) || tries_in(&counted) == Some(TRIAL_TRIES)
+    });
+    *FOUND
+}
+
+/// Returns the tries, left and used, in the name that the boot loader has given an entry.
+fn tries_in(name: &str) -> Option<u32> {
+    let (left, used) = name.strip_suffix(".conf")?.rsplit_once('+')?.1.split_once('-')?;
+    left.parse::<u32>().ok()?.checked_add(used.parse().ok()?)
+}
+
+/// Returns the path of a variable of systemd-boot.
+pub(crate) fn loader_variable(name: &str) -> PathBuf {
+    format!("/sys/firmware/efi/efivars/{name}-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f").into()
+}
+
+/// Returns the text of one, in lower case.
+pub(crate) fn read_loader_variable(name: &str) -> std::io::Result<String> {
+    // Four bytes of attributes, then UTF-16.
+    let text = fs::read(loader_variable(name))?.into_iter().skip(4).filter(|byte| *byte != 0);
+    Ok(text.map(|byte| char::from(byte.to_ascii_lowercase())).collect())
 }
 
 /// An EFI system partition, mounted at this path.
 #[derive(Debug, Clone, Copy)]
 pub struct Esp<'a>(pub &'a Path);
 
-/// Excludes the other programs that change the entries, until the file is closed.
+/// Excludes the other programs that change the entries or the seed, until the file is closed.
 pub fn lock() -> Result<File, String> {
     let file = File::create(Path::new(RUN).join("entries.lock")).cannot("lock the boot entries")?;
     flock(&file, FlockOperation::LockExclusive).cannot("lock the boot entries")?;
@@ -174,5 +200,24 @@ mod tests {
         let read: Vec<_> =
             esp.entries().into_iter().map(|one| (one.entry, one.tries_left)).collect();
         assert_eq!(read, [(new, 0), (good, 3)]);
+    }
+
+    #[test]
+    fn the_entry_of_a_signed_image_has_no_options_and_its_counter_tells_a_trial() {
+        let image: OsImage =
+            serde_json::from_slice(&muster_compat::sample("node/os-image.json")).unwrap();
+        let image = OsImage { pcr_key: Some("ab".to_owned()), ..image };
+        for is_on_trial in [true, false] {
+            let entry = BootEntry { slot: BootSlot::B, arguments: Vec::new(), is_on_trial };
+            let text = entry.text(&image);
+            assert!(!text.contains("options"));
+            assert_eq!(StoredEntry::parse("muster-1+1.conf", &text).unwrap().entry, entry);
+        }
+        let names =
+            ["\\loader\\entries\\muster-3+1-1.conf", "muster-3+0-2.conf", "muster-3+2-1.conf", ""];
+        assert_eq!(
+            names.map(tries_in),
+            [Some(TRIAL_TRIES), Some(TRIAL_TRIES), Some(GOOD_TRIES), None]
+        );
     }
 }

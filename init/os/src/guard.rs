@@ -11,11 +11,11 @@ use muster_config::DEFAULT_STATE_DIR;
 use muster_types::{FeatureLevel, UnixMillis};
 use rustix::fs::{Advice, IFlags, fadvise, ioctl_setflags};
 
-use crate::entries::{self, BootEntry, Esp, StoredEntry};
+use crate::entries::{self, BootEntry, Esp, StoredEntry, loader_variable};
+use crate::image::is_signed;
 use crate::paths::ESP;
 use crate::run::{Attempted as _, read_text};
 use crate::stored::{self, FAILED_ARGUMENTS, MachineDefinition};
-use crate::system_disk::loader_variable;
 
 fn esp() -> Esp<'static> {
     Esp(Path::new(ESP))
@@ -63,6 +63,9 @@ impl BootPlan {
 
 /// Returns the arguments for the next boot: those of the configuration, unless they have failed.
 pub fn wanted_arguments() -> Vec<String> {
+    if is_signed() {
+        return Vec::new();
+    }
     let config = MachineDefinition::read().and_then(|definition| definition.config().ok());
     let wanted = config.map(|config| config.host.kernel_args.unwrap_or_default());
     wanted.filter(|wanted| !have_failed(wanted)).unwrap_or_else(entries::booted_arguments)
@@ -73,8 +76,18 @@ pub fn is_image_on_trial(slot: BootSlot) -> bool {
     slots().read().is_ok_and(|record| record.is_on_trial(slot))
 }
 
-/// Returns true if the machine did not boot with these arguments.
-pub fn have_failed(arguments: &[String]) -> bool {
+/// Returns the reason why the machine does not boot with these arguments.
+pub fn refusal(arguments: &[String]) -> Option<&'static str> {
+    if is_signed() && !arguments.is_empty() {
+        return Some(
+            "a signed image takes none; build them in with deploy/os/build.sh --kernel-args",
+        );
+    }
+    have_failed(arguments)
+        .then_some("the machine did not boot with these, so it has those from before")
+}
+
+fn have_failed(arguments: &[String]) -> bool {
     !arguments.is_empty() && arguments.join(" ") == read_text(stored::path(FAILED_ARGUMENTS))
 }
 
@@ -97,7 +110,12 @@ pub fn synchronize(
         booted_arguments: entries::booted_arguments(),
         wanted_arguments,
     };
-    let (wanted, present) = (plan.entries(), esp().entries());
+    let (mut wanted, present) = (plan.entries(), esp().entries());
+    for entry in &mut wanted {
+        if esp().image(entry.slot).is_ok_and(|image| image.pcr_key.is_some()) {
+            entry.arguments.clear();
+        }
+    }
     let is_refilled = !refills || plan.next.1 || present.iter().all(StoredEntry::is_unused);
     if is_refilled && present.iter().map(|stored| &stored.entry).eq(&wanted) {
         return Ok(());

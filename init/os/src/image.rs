@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use muster_boot::{Digest, InstalledRelease};
 use muster_types::FeatureLevel;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use crate::paths::PCR_KEY;
 use crate::run::Attempted as _;
 
 /// The file with the [`OsImage`].
@@ -33,6 +36,19 @@ pub struct OsImage {
     pub root_hash: String,
     /// That of the UKI.
     pub command_line: String,
+    /// SHA-256 of the public key of its policy for the TPM. Only a signed image has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pcr_key: Option<String>,
+}
+
+/// Returns [`OsImage::pcr_key`] of the running image.
+pub fn running_pcr_key() -> Option<String> {
+    Some(HEXLOWER.encode(digest(&SHA256, &std::fs::read(PCR_KEY).ok()?).as_ref()))
+}
+
+/// Returns true if the running image is signed.
+pub fn is_signed() -> bool {
+    Path::new(PCR_KEY).exists()
 }
 
 impl OsImage {
@@ -83,6 +99,7 @@ mod tests {
             etcd: "3.5.30".to_owned(),
             root_hash: "0123456789abcdef".repeat(3) + "ffffffffffffffff",
             command_line: "ro".to_owned(),
+            pcr_key: None,
         };
         let stored =
             muster_compat::check("node/os-image.json", &serde_json::to_vec(&image).unwrap());

@@ -9,12 +9,15 @@ use muster_boot::BootSlot;
 use muster_config::{InstallConfig, NodeConfig};
 use muster_files::PRIVATE_MODE;
 
+use crate::encryption::{self, NewConfig};
 use crate::entries::{BootEntry, Esp};
 use crate::hardware::{self, Disk};
 use crate::image::{self, OsImage};
+use crate::luks::Binding;
 use crate::paths::{CONFIG, LIVE, PARTITIONS};
 use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
-use crate::seed::Seed;
+use crate::secure_boot;
+use crate::seed::{PRIVATE, Seed};
 use crate::system_disk::{CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size};
 
 /// Directory in memory for the files of the new disk.
@@ -23,7 +26,11 @@ const WORK: &str = "/var/tmp/install";
 /// Bytes at each end of a disk in which partition tables, RAID and file systems leave their marks.
 const MARKED: usize = 1 << 20;
 
+/// Bytes of the partition with the configuration.
+const CONFIG_BYTES: u64 = 128 << 20;
+
 const LOADER: &str = "EFI/BOOT/BOOTX64.EFI";
+const KEYS: &str = "loader/keys/auto";
 const BOOT_OPTION: &str = "Muster OS";
 
 /// Returns true if a disk has only zeros at both ends.
@@ -133,27 +140,17 @@ pub fn install(
 ) -> Result<(), String> {
     let file = |name: &str| source.map_or_else(|| live_file(name), |source| source.join(name));
     let image = OsImage::read(&file(image::DESCRIPTION))?;
+    secure_boot::check_uki(&file(image::KERNEL))?;
     fs::remove_dir_all(WORK).ok(); // that of an attempt before
-    let esp_root = Path::new(WORK).join("esp");
-    let esp = Esp(&esp_root);
-    let [kernel, description] = esp.files_of(BootSlot::A);
-    for (from, to) in [
-        (file(image::KERNEL), kernel),
-        (file(image::DESCRIPTION), description),
-        (Path::new(LIVE).join("loader.efi"), esp_root.join(LOADER)),
-        (Path::new(LIVE).join("loader.conf"), esp_root.join("loader/loader.conf")),
-    ] {
-        write_file(to, fs::read(&from).cannot(format!("read {}", from.display()))?, PRIVATE_MODE)?;
+    make_esp(&image, [file(image::KERNEL), file(image::DESCRIPTION)], config)?;
+    let mut seed = Seed { node_file: None, ..seed.clone() };
+    let mut config_content = format!("CopyFiles={CONFIG}:/\n");
+    if !config.install.recovery_keys.is_empty() {
+        encryption::check_policy(&image)?;
+        seed = make_encrypted_config(&seed, &config.install.recovery_keys)?;
+        config_content = format!("Format=\nCopyBlocks={WORK}/config\n");
     }
-    let plain = BootEntry { slot: BootSlot::A, arguments: Vec::new(), is_on_trial: false };
-    let arguments = config.host.kernel_args.clone().filter(|all| !all.is_empty());
-    let tried = arguments.map(|arguments| BootEntry { arguments, is_on_trial: true, ..plain });
-    esp.replace(&tried.into_iter().chain([plain]).collect::<Vec<_>>())?;
-    write_file(
-        format!("{WORK}/seed"),
-        Seed { node_file: None, ..seed.clone() }.encode()?,
-        PRIVATE_MODE,
-    )?;
+    write_file(format!("{WORK}/seed"), seed.encode()?, PRIVATE_MODE)?;
 
     let [root, verity] = image.partition_uuids();
     let blocks = |name, uuid| format!("CopyBlocks={}\nUUID={uuid}\n", file(name).display());
@@ -163,7 +160,7 @@ pub fn install(
             "seed" => format!("CopyBlocks={WORK}/seed\n"),
             "root-a" => blocks(image::ROOT, &root),
             "verity-a" => blocks(image::VERITY, &verity),
-            "config" => format!("CopyFiles={CONFIG}:/\n"),
+            "config" => config_content.clone(),
             _ => String::new(),
         };
         let definition = read_text(Path::new(PARTITIONS).join(&name));
@@ -187,6 +184,35 @@ pub fn install(
     )?;
     settle();
     Ok(())
+}
+
+/// `sources`: the image's UKI and its description.
+fn make_esp(image: &OsImage, sources: [PathBuf; 2], config: &NodeConfig) -> Result<(), String> {
+    let root = Path::new(WORK).join("esp");
+    let esp = Esp(&root);
+    let loader = Path::new(LIVE).join("loader");
+    let keys = names_in(loader.join(KEYS)).into_iter().map(|name| format!("{KEYS}/{name}"));
+    let names = [LOADER, "loader/loader.conf"].map(str::to_owned).into_iter().chain(keys);
+    let of_loader = names.map(|name| (loader.join(&name), root.join(&name)));
+    for (from, to) in sources.into_iter().zip(esp.files_of(BootSlot::A)).chain(of_loader) {
+        write_file(to, fs::read(&from).cannot(format!("read {}", from.display()))?, PRIVATE_MODE)?;
+    }
+    let plain = BootEntry { slot: BootSlot::A, arguments: Vec::new(), is_on_trial: false };
+    let arguments = config.host.kernel_args.clone();
+    let arguments = arguments.filter(|all| !all.is_empty() && image.pcr_key.is_none());
+    let tried = arguments.map(|arguments| BootEntry { arguments, is_on_trial: true, ..plain });
+    esp.replace(&tried.into_iter().chain([plain]).collect::<Vec<_>>())
+}
+
+/// Makes the whole partition in memory, so that no secret reaches the disk in the clear. Returns the seed for the disk.
+fn make_encrypted_config(seed: &Seed, recovery_keys: &[String]) -> Result<Seed, String> {
+    let (path, (public, private)) = (format!("{WORK}/config"), seed.split()?);
+    File::create(&path)
+        .and_then(|file| file.set_len(CONFIG_BYTES))
+        .cannot("create the partition")?;
+    let written =
+        NewConfig::collect((PRIVATE, private))?.write(&path, recovery_keys, Binding::ImageOnly);
+    encryption::close().and(written).map(|_| public)
 }
 
 /// Makes the firmware start this disk next, although the medium may come first in its order.

@@ -4,6 +4,7 @@
 
 pub mod console_addresses;
 mod data_disks;
+pub mod encryption;
 pub mod entries;
 pub mod extensions;
 pub mod guard;
@@ -11,13 +12,17 @@ pub mod hardware;
 pub mod host;
 pub mod image;
 pub mod install;
+mod luks;
 pub mod maintenance;
 pub mod managed_files;
 mod network;
 pub mod paths;
 pub mod platform;
+pub mod recovery;
 pub mod run;
+pub mod secure_boot;
 pub mod seed;
 pub mod slot;
 pub mod stored;
 pub mod system_disk;
+pub mod tpm;

@@ -6,6 +6,9 @@ use std::sync::LazyLock;
 /// Definitions of the system disk's partitions, for `systemd-repart`.
 pub const PARTITIONS: &str = "/usr/lib/muster-os/repart.d";
 
+/// The public key of the TPM's policy. Only a signed image has it.
+pub const PCR_KEY: &str = "/usr/lib/muster-os/pcr.pub";
+
 /// The programs of Kubernetes, and etcd.
 pub const BUNDLED: &str = "/usr/lib/muster";
 

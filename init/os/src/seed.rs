@@ -11,6 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use muster_boot::Digest;
+use muster_config::InterfaceConfig;
 use muster_types::OperatorKey;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,9 @@ use crate::run::Attempted as _;
 
 /// Bytes of the region.
 pub const SIZE: usize = 1 << 20;
+
+/// File of an encrypted configuration with the part that a thief must neither read nor change.
+pub(crate) const PRIVATE: &str = "seed.json";
 
 const MAGIC: &[u8] = b"muster-os seed 1";
 const LENGTH_DIGITS: usize = 8;
@@ -28,6 +32,7 @@ const PIECE: usize = 256 << 10;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "independent marks in a stored format")]
 pub struct Seed {
     /// `node.yaml`, until the first boot has moved it.
     pub node_file: Option<String>,
@@ -49,6 +54,14 @@ pub struct Seed {
     /// The base address of its metadata service, in place of the usual one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata_url: Option<String>,
+    /// The encryption of the configuration has begun, and is not complete.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_encrypting: bool,
+    /// Those of an encrypted configuration, so that a locked machine can be reached and recognized.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interfaces: Option<Vec<InterfaceConfig>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// Omits the values: two are secrets.
@@ -59,6 +72,21 @@ impl std::fmt::Debug for Seed {
 }
 
 impl Seed {
+    /// Returns the two seeds of an encrypted disk: that for its partition, and the text for [`PRIVATE`].
+    pub(crate) fn split(&self) -> Result<(Self, String), String> {
+        let Self { operators, has_stale_operators, image_key, .. } = self.clone();
+        let private = Self { operators, has_stale_operators, image_key, ..Self::default() };
+        let text = serde_json::to_string(&private).cannot("encode the seed")?;
+        Ok((Self { image_key: None, ..self.clone() }, text))
+    }
+
+    /// Reverses [`Self::split`]. Whom the machine obeys comes only from the text: a thief can change the partition.
+    pub(crate) fn join(self, private: &str) -> Self {
+        let Self { operators, has_stale_operators, image_key, .. } =
+            serde_json::from_str(private).unwrap_or_default();
+        Self { operators, has_stale_operators, image_key, ..self }
+    }
+
     /// Returns the whole region.
     pub fn encode(&self) -> Result<Vec<u8>, String> {
         let json = serde_json::to_vec(self).cannot("encode the seed")?;
@@ -98,7 +126,7 @@ impl Seed {
     /// Overwrites the region in a partition.
     pub fn write(&self, path: &Path) -> Result<(), String> {
         let region = self.encode()?;
-        let opened = File::options().write(true).open(path);
+        let opened = File::options().write(true).create(true).truncate(false).open(path);
         let written =
             opened.and_then(|file| file.write_all_at(&region, 0).and_then(|()| file.sync_all()));
         written.cannot(format!("write {}", path.display()))
@@ -125,7 +153,7 @@ impl Seed {
         }
         found.retain(|at| Self::read_at(from, *at).is_some());
         let [at] = found[..] else {
-            return Err("it is no image of Muster OS, or it is compressed or incomplete".to_owned());
+            return Err("it is no image of Muster OS, is compressed or incomplete, or is a signed file for PXE, which takes no additions".to_owned());
         };
         to.set_len(length).and_then(|()| to.write_all_at(&region, at)).cannot("write the image")
     }

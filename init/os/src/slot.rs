@@ -13,6 +13,7 @@ use crate::image::OsImage;
 use crate::paths::ESP;
 use crate::run::{Attempted as _, run, write_file};
 use crate::system_disk::SystemDisk;
+use crate::{encryption, secure_boot};
 
 /// Bytes of one write to a partition.
 const PIECE: usize = 1 << 20;
@@ -45,6 +46,12 @@ pub fn check_room(system: &SystemDisk, sizes: [u64; 3]) -> Result<(), String> {
              one, or install the machine again"
         )),
     }
+}
+
+/// Refuses an image that the firmware would not start, or for which the TPM would not unlock the disk.
+pub fn check_trust(image: &OsImage, uki: &Path) -> Result<(), String> {
+    secure_boot::check_uki(uki)?;
+    if encryption::is_active() { encryption::check_policy(image) } else { Ok(()) }
 }
 
 /// Makes a slot have this image. `files`: its root, its hash tree and its UKI. What it has already is only checked.

@@ -1,15 +1,18 @@
 //! The disk that the machine has booted from: its slots, its file systems, and their erasure.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::Path;
 
 use muster_boot::BootSlot;
 use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::encryption::{self, NewConfig};
 use crate::hardware::{self, Disk, Partition};
+use crate::luks::{Binding, HEADER_BYTES, Volume};
 use crate::paths::{CONFIG, ESP, PARTITIONS};
 use crate::run::{Attempted as _, mount, read_text, run, settle};
-use crate::seed::Seed;
+use crate::seed::{PRIVATE, Seed};
+use crate::{entries, stored};
 
 /// Names in the partition table. deploy/os/root/usr/lib/muster-os/repart.d has them too.
 pub const ESP_PARTITION: &str = "muster-esp";
@@ -17,13 +20,10 @@ pub const CONFIG_PARTITION: &str = "muster-config";
 const SEED_PARTITION: &str = "muster-seed";
 const STATE_PARTITION: &str = "muster-var";
 
+const CONFIG_OPTIONS: &str = "nodev,nosuid,noexec";
+
 /// Bytes of the smallest disk: all partitions, with 2 GiB for the state.
 pub const MIN_BYTES: u64 = 8_000_000_000;
-
-/// Returns the path of a variable of systemd-boot.
-pub(crate) fn loader_variable(name: &str) -> PathBuf {
-    format!("/sys/firmware/efi/efivars/{name}-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f").into()
-}
 
 /// Returns the root hash with which the kernel was started.
 pub fn booted_root_hash() -> String {
@@ -33,11 +33,7 @@ pub fn booted_root_hash() -> String {
 
 /// Returns the UUID of the partition that the firmware has booted from.
 pub(crate) fn booted_partition() -> Result<String, String> {
-    let variable = fs::read(loader_variable("LoaderDevicePartUUID"))
-        .cannot("ask the boot loader for its disk")?;
-    // Four bytes of attributes, then UTF-16.
-    let text = variable.iter().skip(4).filter(|byte| **byte != 0).map(|byte| char::from(*byte));
-    Ok(text.collect::<String>().to_ascii_lowercase())
+    entries::read_loader_variable("LoaderDevicePartUUID").cannot("ask the boot loader for its disk")
 }
 
 #[derive(Debug, Clone)]
@@ -78,23 +74,31 @@ impl SystemDisk {
         ])
     }
 
+    /// Returns the device of the configuration's partition.
+    pub fn config_partition(&self) -> Result<&str, String> {
+        Ok(&self.disk.partition(CONFIG_PARTITION)?.path)
+    }
+
+    fn seed_partition(&self) -> Result<&Path, String> {
+        Ok(Path::new(&self.disk.partition(SEED_PARTITION)?.path))
+    }
+
     pub fn seed(&self) -> Seed {
-        self.disk
-            .partition(SEED_PARTITION)
-            .map(|seed| Seed::read(Path::new(&seed.path)))
-            .unwrap_or_default()
+        let seed = self.seed_partition().map(Seed::read).unwrap_or_default();
+        if encryption::is_active() { seed.join(&read_text(stored::path(PRIVATE))) } else { seed }
     }
 
     /// Changes the seed. It is written only if it differs.
     pub fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
-        let before = self.seed();
-        let mut seed = before.clone();
+        let _lock = entries::lock()?;
+        let (mut seed, partition) = (self.seed(), self.seed_partition()?);
         change(&mut seed);
-        if seed == before {
-            Ok(())
-        } else {
-            seed.write(Path::new(&self.disk.partition(SEED_PARTITION)?.path))
+        if encryption::is_active() {
+            let (public, private) = seed.split()?;
+            stored::write(PRIVATE, &private)?;
+            seed = public;
         }
+        if seed == Seed::read(partition) { Ok(()) } else { seed.write(partition) }
     }
 
     pub fn mount_esp(&self) -> Result<(), String> {
@@ -120,37 +124,75 @@ impl SystemDisk {
     }
 
     pub fn mount_config(&self) -> Result<(), String> {
-        self.mount_checked(CONFIG_PARTITION, CONFIG, "nodev,nosuid,noexec")
+        if self.seed().is_encrypting {
+            self.undo_encryption()?;
+        }
+        mount_checked(&encryption::open_config(self.config_partition()?)?, CONFIG, CONFIG_OPTIONS)
     }
 
     pub fn mount_state(&self) -> Result<(), String> {
-        self.mount_checked(STATE_PARTITION, "/var", "defaults")
+        let device = encryption::open_state(&self.disk.partition(STATE_PARTITION)?.path)?;
+        mount_checked(&device, "/var", "defaults")
     }
 
-    fn mount_checked(&self, name: &str, point: &str, options: &str) -> Result<(), String> {
-        let device = &self.disk.partition(name)?.path;
-        run("e2fsck", &["-p", device]).ok(); // as for the ESP
-        mount(device, point, "ext4", options)
+    /// Encrypts the mounted configuration. The state follows when it is mounted next. A failure or a power cut leaves an
+    /// empty configuration without encryption.
+    pub fn encrypt(&self, recovery_keys: &[String]) -> Result<(), String> {
+        let files = NewConfig::collect((PRIVATE, self.seed().split()?.1))?;
+        let partition = self.disk.partition(CONFIG_PARTITION)?;
+        run("umount", &[CONFIG])?;
+        let encrypted = self.update_seed(|seed| seed.is_encrypting = true).and_then(|()| {
+            zero(partition, partition.bytes)?;
+            let device = files.write(&partition.path, recovery_keys, Binding::SecureBoot)?;
+            mount(&device, CONFIG, "ext4", CONFIG_OPTIONS)
+        });
+        if let Err(why) = encrypted {
+            encryption::close().and_then(|()| self.mount_config())?;
+            return Err(format!("the disk cannot be encrypted: {why}"));
+        }
+        self.update_seed(|seed| seed.is_encrypting = false)
+    }
+
+    fn undo_encryption(&self) -> Result<(), String> {
+        self.empty(CONFIG_PARTITION)?;
+        self.update_seed(|seed| seed.is_encrypting = false)
     }
 
     /// Overwrites the configuration and the state with zeros, which are not mounted. A power cut repeats it.
     pub fn erase(&self) -> Result<(), String> {
         self.update_seed(|seed| (seed.node_file, seed.must_erase) = (None, true))?;
-        for name in [CONFIG_PARTITION, STATE_PARTITION] {
-            let Partition { path, bytes, .. } = self.disk.partition(name)?;
-            let zeroed = File::options().write(true).open(path).and_then(|file| {
-                // The first is quick, and fails if the disk does not promise zeros afterwards.
-                let zero = |how| fallocate(&file, how | FallocateFlags::KEEP_SIZE, 0, *bytes);
-                zero(FallocateFlags::PUNCH_HOLE).or_else(|_| zero(FallocateFlags::ZERO_RANGE))?;
-                file.sync_all()
-            });
-            zeroed.cannot(format!("erase {path}"))?;
-            run("mkfs.ext4", &["-q", "-F", "-m", "0", path])?;
-        }
+        encryption::close()?;
+        self.empty(CONFIG_PARTITION)?;
+        self.empty(STATE_PARTITION)?;
         self.update_seed(|seed| {
             (seed.must_erase, seed.was_erased, seed.has_stale_operators) = (false, true, false);
+            (seed.interfaces, seed.name) = (None, None);
         })
     }
+
+    /// Gives a partition a new file system. Of an encrypted one, only the keys need to go.
+    fn empty(&self, name: &str) -> Result<(), String> {
+        let partition = self.disk.partition(name)?;
+        let is_encrypted = Volume(&partition.path).exists();
+        zero(partition, if is_encrypted { HEADER_BYTES } else { partition.bytes })?;
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", &partition.path]).map(drop)
+    }
+}
+
+fn mount_checked(device: &str, point: &str, options: &str) -> Result<(), String> {
+    run("e2fsck", &["-p", device]).ok(); // as for the ESP
+    mount(device, point, "ext4", options)
+}
+
+/// Overwrites the first bytes of a partition.
+fn zero(partition: &Partition, bytes: u64) -> Result<(), String> {
+    let zeroed = File::options().write(true).open(&partition.path).and_then(|file| {
+        // The first is quick, and fails if the disk does not promise zeros afterwards.
+        let zero = |how| fallocate(&file, how | FallocateFlags::KEEP_SIZE, 0, bytes);
+        zero(FallocateFlags::PUNCH_HOLE).or_else(|_| zero(FallocateFlags::ZERO_RANGE))?;
+        file.sync_all()
+    });
+    zeroed.cannot(format!("erase {}", partition.path))
 }
 
 pub(crate) fn check_size(disk: &Disk) -> Result<(), String> {

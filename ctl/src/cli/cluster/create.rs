@@ -19,7 +19,7 @@ use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
 use crate::cli::failure::CommandFailure;
 use crate::cli::init::{InitError, NewCluster};
-use crate::cli::os::{find_image, write_disk};
+use crate::cli::os::{RECOVERY_KEY, add_encryption, find_image, write_disk};
 use crate::cli::{kubeconfig, parse};
 use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::context::ContextStore;
@@ -71,6 +71,9 @@ pub(crate) struct Create {
     /// Memory of each virtual machine [default: 2048, or 1024 without Kubernetes]
     #[arg(long, value_name = "MIB", value_parser = memory, allow_negative_numbers = true)]
     memory: Option<u32>,
+    /// Give the virtual machines Secure Boot and a TPM, and encrypt their disks; needs a signed image and swtpm
+    #[arg(long)]
+    secure: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -161,6 +164,7 @@ impl Create {
             ("--isolated", self.isolated, ("docker", is(ProviderName::Docker))),
             ("--no-kubernetes", self.no_kubernetes, qemu),
             ("--memory", self.memory.is_some(), qemu),
+            ("--secure", self.secure, qemu),
         ];
         let wrong = options.into_iter().find(|(_, is_given, (_, applies))| *is_given && !applies);
         wrong.map_or(Ok(()), |(option, _, (provider, _))| {
@@ -189,7 +193,7 @@ impl Create {
 
     /// Finds the image and the firmware. Fails with all that the host lacks.
     fn find_vm_sources(&self, directory: &Path) -> Result<VmSources, LocalError> {
-        let firmware = QemuRecord::check_new(directory)?;
+        let firmware = QemuRecord::check_new(directory, self.secure)?;
         // The error of `find_image` names an option of another command.
         let image = self.image.as_ref().map(PathBuf::from).or_else(|| find_image("raw").ok());
         let image = image.unwrap_or_else(|| PathBuf::from("muster-os-amd64.raw"));
@@ -224,11 +228,14 @@ impl Create {
                 (record.published().into_iter().map(|(endpoint, _)| endpoint).collect(), &[][..])
             }
         };
-        let node_file = plan.document().map_err(InitError::Config)?;
+        let mut node_file = plan.document().map_err(InitError::Config)?;
+        let key =
+            self.secure.then(|| (directory.join(RECOVERY_KEY), add_encryption(&mut node_file)));
         let mut all = vec![
             (directory.join("node.yaml"), node_file.clone()),
             (ClusterRecord::path(&directory), record.compose(&directory)?.into()),
         ];
+        all.extend(key);
         all.extend(plan.context(&context, &endpoints, Some(directory.clone()))?);
 
         store.pin_current()?;

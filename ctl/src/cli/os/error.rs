@@ -33,8 +33,19 @@ pub(super) enum OsError {
         "{0} does not have this code, so nothing was sent\ntry: the code that its console shows now"
     )]
     WrongCode(SocketAddr),
-    #[error("{address} refuses: {why}\ntry: --code, with the code on its console")]
+    #[error(
+        "{address} refuses: {why}\ntry: an admin's context, or --code with the code on its console"
+    )]
     Refused { address: SocketAddr, why: String },
+    #[error("{address} has no locked disk; it {state}")]
+    NotLocked { address: SocketAddr, state: String },
+    #[error("cannot use {}, so nothing was sent: {why}\ntry: the private key of one in machine.systemDiskEncryption.recoveryKeys", path.display())]
+    RecoveryKey { path: PathBuf, why: String },
+    #[error(
+        "{0} has the disk, but not the TPM that it was sealed to, so nothing was sent; the disk may be stolen\n\
+         try: if you have moved it or replaced the TPM yourself, --code, with the code on that machine's console"
+    )]
+    OtherTpm(SocketAddr),
     #[error("{address}: {why}")]
     Failed { address: SocketAddr, why: String },
     #[error(
@@ -48,10 +59,15 @@ impl CommandError for OsError {
         match self {
             Self::Config(_) => ExitCode::Config,
             Self::Unreachable { .. } => ExitCode::Unreachable,
-            Self::Unproven(_) | Self::WrongCode(_) | Self::Refused { .. } => ExitCode::Refused,
+            Self::Unproven(_)
+            | Self::WrongCode(_)
+            | Self::Refused { .. }
+            | Self::RecoveryKey { .. }
+            | Self::OtherTpm(_) => ExitCode::Refused,
             Self::NoImage(_)
             | Self::Image { .. }
             | Self::Search(_)
+            | Self::NotLocked { .. }
             | Self::Failed { .. }
             | Self::NotStored(_) => ExitCode::Failed,
         }

@@ -64,6 +64,14 @@ impl MaintainedMachine {
         options: MachineAccessOptions,
         context: &ClusterContext,
     ) -> Result<Self, CommandFailure> {
+        Self::of(address, options, context.identity()?)
+    }
+
+    pub(super) fn of(
+        address: SocketAddr,
+        options: MachineAccessOptions,
+        operator: OperatorIdentity,
+    ) -> Result<Self, CommandFailure> {
         let mut code = None;
         if options.code {
             print_notice(&format!("Type the code on the console of {}:", address.ip()));
@@ -73,23 +81,33 @@ impl MaintainedMachine {
                 .map_err(|error| OsError::Failed { address, why: error.to_string() })?;
             code = Some(Zeroizing::new(normalize_code(&line)));
         }
-        Ok(Self { address, operator: context.identity()?, code, is_insecure: options.insecure })
+        Ok(Self { address, operator, code, is_insecure: options.insecure })
     }
 
     fn unreachable(&self, error: &io::Error) -> OsError {
         OsError::Unreachable { address: self.address, why: error.to_string() }
     }
 
-    pub(super) fn open(&self) -> Result<MaintenanceSession, OsError> {
+    pub(super) const fn has_code(&self) -> bool {
+        self.code.is_some()
+    }
+
+    /// Opens a session in which the machine has proved the code, if there is one, and nothing else.
+    pub(super) fn connect(&self) -> Result<MaintenanceSession, OsError> {
         let opened = MaintenanceSession::open(self.address, &self.operator, now(), TIMEOUT);
         let session = opened.map_err(|error| self.unreachable(&error))?;
         match &self.code {
             Some(code) if !session.shows(code) => Err(OsError::WrongCode(self.address)),
-            None if !self.is_insecure && !session.is_of(&self.operator) => {
-                Err(OsError::Unproven(self.address))
-            }
             _ => Ok(session),
         }
+    }
+
+    pub(super) fn open(&self) -> Result<MaintenanceSession, OsError> {
+        let session = self.connect()?;
+        if self.has_code() || self.is_insecure || session.is_of(&self.operator) {
+            return Ok(session);
+        }
+        Err(OsError::Unproven(self.address))
     }
 
     /// Makes a request in a new session, and returns the machine's words.
@@ -98,13 +116,18 @@ impl MaintainedMachine {
         action: MaintenanceAction,
         transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
     ) -> Result<String, OsError> {
+        self.request_in(self.open()?, action, transfer)
+    }
+
+    pub(super) fn request_in(
+        &self,
+        session: MaintenanceSession,
+        action: MaintenanceAction,
+        transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
+    ) -> Result<String, OsError> {
         let (address, code) = (self.address, self.code.as_ref().map(|code| code.as_str()));
         let lines = |text: &str| text.lines().map(sanitize).collect::<Vec<_>>().join("\n");
-        match self
-            .open()?
-            .request(action, code, transfer)
-            .map_err(|error| self.unreachable(&error))?
-        {
+        match session.request(action, code, transfer).map_err(|error| self.unreachable(&error))? {
             Reply::Done(text) => Ok(lines(&text)),
             Reply::Refused(why) => Err(OsError::Refused { address, why: sanitize(&why) }),
             Reply::Failed(why) => Err(OsError::Failed { address, why: lines(&why) }),

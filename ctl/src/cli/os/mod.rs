@@ -6,6 +6,7 @@ mod error;
 mod image;
 mod machine;
 mod node_file;
+mod recovery;
 mod repair;
 
 use clap::Subcommand;
@@ -14,6 +15,7 @@ pub(crate) use self::adopt::Adopt;
 pub(crate) use self::discover::{Discover, find_endpoints};
 pub(crate) use self::image::{find_image, write_disk};
 pub(crate) use self::machine::{MachineAccessOptions, is_in_maintenance};
+pub(crate) use self::recovery::{RECOVERY_KEY, add_encryption};
 use super::failure::CommandFailure;
 use crate::client::ApiClient;
 use crate::context::ContextError;
@@ -25,6 +27,8 @@ pub(crate) enum OsCommand {
     Image(image::Image),
     Adopt(Adopt),
     Config(node_file::ReplaceNodeFile),
+    RecoveryKey(recovery::NewRecoveryKey),
+    Unlock(recovery::Unlock),
     #[command(flatten)]
     Repair(repair::RepairCommand),
 }
@@ -44,6 +48,8 @@ impl OsCommand {
             Self::Image(image) => image.run(context(), api, out).await,
             Self::Adopt(adopt) => adopt.run(&context()?, out).await,
             Self::Config(replace) => replace.run(&mut api()?, out).await,
+            Self::RecoveryKey(new) => new.run(out),
+            Self::Unlock(unlock) => unlock.run(out),
             Self::Repair(repair) => repair.run(&context()?, out),
         }
     }

@@ -9,6 +9,7 @@ use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_types::OperatorKey;
 
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
+use super::recovery::identify;
 use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
@@ -82,6 +83,9 @@ pub(crate) enum RepairCommand {
         /// Name of the new admin, the same for every machine
         #[arg(long, value_name = "NAME", default_value = "recovered-admin", value_parser = parse::operator)]
         operator: String,
+        /// File with a recovery key, if its disk is encrypted
+        #[arg(long, value_name = "FILE", value_parser = parse::path)]
+        recovery_key: Option<PathBuf>,
     },
 }
 
@@ -112,8 +116,17 @@ impl RepairCommand {
                 confirm(yes, "its keys and data are erased", &question)?;
                 (machine, MaintenanceAction::Wipe)
             }
-            Self::RecoverAdmin { machine, public_key, operator } => {
-                (machine, MaintenanceAction::RecoverAdmin { key: public_key, name: operator })
+            Self::RecoverAdmin { machine, public_key: key, operator: name, recovery_key } => {
+                let machine = MaintainedMachine::new(machine.address, machine.access, context)?;
+                let (session, passphrase) = match recovery_key {
+                    Some(file) => {
+                        identify(&machine, &file).map(|(session, found)| (session, Some(found)))?
+                    }
+                    None => (machine.open()?, None),
+                };
+                let action = MaintenanceAction::RecoverAdmin { key, name, passphrase };
+                let outcome = machine.request_in(session, action, |_| Ok(()))?;
+                return Ok(out.show(&MachineOutcome { address: machine.address.ip(), outcome })?);
             }
         };
         let is_log = matches!(action, MaintenanceAction::Logs { .. });

@@ -8,19 +8,18 @@ use serde_json::Value;
 /// Directories of descriptors, the administrator's first.
 const DIRECTORIES: [&str; 2] = ["/etc/qemu/firmware", "/usr/share/qemu/firmware"];
 
-/// Features of builds for Secure Boot, which need other options of QEMU.
-const UNWANTED: [&str; 3] = ["secure-boot", "requires-smm", "enrolled-keys"];
-
-/// UEFI firmware for q35, without Secure Boot.
+/// UEFI firmware for q35, without enrolled keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Firmware {
     pub(super) code: PathBuf,
     /// Template of the variables.
     pub(super) variables: PathBuf,
+    /// It has Secure Boot, and so starts in setup mode.
+    pub(super) is_secure: bool,
 }
 
 impl Firmware {
-    pub(super) fn find() -> Option<Self> {
+    pub(super) fn find(is_secure: bool) -> Option<Self> {
         let descriptors = DIRECTORIES.into_iter().flat_map(|directory| {
             let entries = fs::read_dir(directory).into_iter().flatten().flatten();
             let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
@@ -31,6 +30,7 @@ impl Firmware {
             .filter_map(|path| {
                 Self::described(&serde_json::from_slice(&fs::read(path).ok()?).ok()?)
             })
+            .filter(|firmware| firmware.is_secure == is_secure)
             .find(|firmware| firmware.code.is_file() && firmware.variables.is_file())
     }
 
@@ -40,14 +40,18 @@ impl Firmware {
         let is_for_q35 = |target: &Value| {
             target["architecture"] == "x86_64" && has(&target["machines"], "pc-q35-*")
         };
+        let is_secure = has(&descriptor["features"], "secure-boot");
+        // Only machines with Secure Boot get SMM.
         let is_suitable = has(&descriptor["interface-types"], "uefi")
             && items(&descriptor["targets"]).iter().any(is_for_q35)
-            && !UNWANTED.iter().any(|feature| has(&descriptor["features"], feature));
+            && !has(&descriptor["features"], "enrolled-keys")
+            && (is_secure || !has(&descriptor["features"], "requires-smm"));
         let file = |name: &str| {
             let file = &descriptor["mapping"][name];
             file["filename"].as_str().filter(|_| file["format"] == "raw").map(PathBuf::from)
         };
-        let firmware = Self { code: file("executable")?, variables: file("nvram-template")? };
+        let firmware =
+            Self { code: file("executable")?, variables: file("nvram-template")?, is_secure };
         is_suitable.then_some(firmware)
     }
 }
@@ -63,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_uefi_for_q35_in_raw_files_is_taken() {
+    fn only_uefi_without_keys_for_q35_in_raw_files_is_taken() {
         let plain = json!({
             "interface-types": ["uefi"],
             "mapping": {
@@ -73,11 +77,13 @@ mod tests {
             "targets": [{"architecture": "x86_64", "machines": ["pc-i440fx-*", "pc-q35-*"]}],
             "features": ["acpi-s3"],
         });
-        let expected = Firmware { code: "/code".into(), variables: "/vars".into() };
+        let expected =
+            Firmware { code: "/code".into(), variables: "/vars".into(), is_secure: false };
         assert_eq!(Firmware::described(&plain), Some(expected));
         for (pointer, value) in [
             ("/interface-types/0", json!("bios")),
-            ("/features/0", json!("secure-boot")),
+            ("/features/0", json!("enrolled-keys")),
+            ("/features/0", json!("requires-smm")),
             ("/targets/0/architecture", json!("aarch64")),
             ("/targets/0/machines", json!(["microvm"])),
             ("/mapping/executable/format", json!("qcow2")),

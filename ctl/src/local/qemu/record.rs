@@ -19,6 +19,8 @@ const TOOLS: [(&str, &str); 5] = [
     ("unshare", "util-linux"),
 ];
 
+const TPM_TOOLS: [(&str, &str); 2] = [("swtpm", "swtpm"), ("setpriv", "util-linux")];
+
 /// The part of a cluster's record that only a cluster in QEMU has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -38,14 +40,14 @@ impl QemuRecord {
 
     /// Fails with all reasons why this host cannot start the machines of a cluster.
     pub(crate) fn check_host(cluster: &Path) -> Result<(), MachineError> {
-        let problems = problems(cluster);
+        let problems = problems(cluster, &[]);
         if problems.is_empty() { Ok(()) } else { Err(MachineError::UnfitForVms(problems)) }
     }
 
     /// The same for a new cluster, whose machines also need a copy of the firmware.
-    pub(crate) fn check_new(cluster: &Path) -> Result<Firmware, MachineError> {
-        let mut problems = problems(cluster);
-        match Firmware::find() {
+    pub(crate) fn check_new(cluster: &Path, is_secure: bool) -> Result<Firmware, MachineError> {
+        let mut problems = problems(cluster, if is_secure { &TPM_TOOLS } else { &[] });
+        match Firmware::find(is_secure) {
             Some(firmware) if problems.is_empty() => return Ok(firmware),
             Some(_) => {}
             None => problems.push(
@@ -56,8 +58,8 @@ impl QemuRecord {
     }
 }
 
-fn problems(cluster: &Path) -> Vec<String> {
-    let mut problems = host_problems(cluster, &TOOLS);
+fn problems(cluster: &Path, further: &[(&str, &str)]) -> Vec<String> {
+    let mut problems = host_problems(cluster, &[&TOOLS, further].concat());
     if !Path::new("/dev/net/tun").exists() {
         problems.push("the machine lacks /dev/net/tun: modprobe tun".to_owned());
     }

@@ -21,6 +21,18 @@ const DISK: &str = "disk.raw";
 const CODE: &str = "firmware.fd";
 const VARIABLES: &str = "variables.fd";
 
+/// Directory with the state of swtpm. Only a machine with Secure Boot has it, and network.sh then starts that.
+const TPM: &str = "tpm";
+
+/// Options for Secure Boot, whose variables only the firmware may write, and for the TPM.
+const SECURE: [(&str, &str); 5] = [
+    ("-machine", "smm=on"),
+    ("-global", "driver=cfi.pflash01,property=secure,value=on"),
+    ("-chardev", "socket,id=swtpm,path=tpm/swtpm.sock"),
+    ("-tpmdev", "emulator,id=tpm,chardev=swtpm"),
+    ("-device", "tpm-crb,tpmdev=tpm"),
+];
+
 /// Bytes of a disk beyond its image. They take space only when they are written.
 const DISK_SPACE: u64 = 16 << 30;
 
@@ -86,6 +98,9 @@ impl VirtualMachine {
             let bytes = fs::read(source).map_err(|error| FileError::Read(source.clone(), error))?;
             files::replace(&self.directory.join(name), &bytes)?;
         }
+        if firmware.is_secure {
+            files::create_private_directory(&self.directory.join(TPM))?;
+        }
         Ok(())
     }
 
@@ -139,7 +154,8 @@ impl VirtualMachine {
             ("-device", "virtio-rng-pci"),
             ("-device", "i6300esb"),
         ];
-        let options = options.into_iter().flat_map(<[&str; 2]>::from);
+        let secure = self.directory.join(TPM).is_dir().then_some(SECURE).into_iter().flatten();
+        let options = options.into_iter().chain(secure).flat_map(<[&str; 2]>::from);
         ["-nodefaults", "-no-user-config"].into_iter().chain(options).map(str::to_owned).collect()
     }
 
@@ -189,7 +205,8 @@ mod tests {
         fs::write(vm.disk(), "image").unwrap();
         fs::write(&source, "firmware").unwrap();
         assert!(matches!(vm.check_files(), Err(MachineError::Incomplete(_))));
-        vm.complete(&Firmware { code: source.clone(), variables: source }).unwrap();
+        vm.complete(&Firmware { code: source.clone(), variables: source, is_secure: false })
+            .unwrap();
         vm.check_files().unwrap();
         assert_eq!(fs::metadata(vm.disk()).unwrap().len(), DISK_SPACE + 5);
     }

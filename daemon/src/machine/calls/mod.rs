@@ -27,6 +27,7 @@ use muster_init::units::UnitName;
 use muster_init::units::version_rules::containerd_warning;
 use muster_kubernetes::preflight;
 use muster_messages::{OperatorMethod, operator as wire};
+use muster_os::paths::is_muster_os;
 use muster_services::BoxStream;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
@@ -121,6 +122,7 @@ impl NodeCalls {
             resources,
             boot: self.boot_status().await,
             machine_warnings: self.machine_warnings().await,
+            os: if is_muster_os() { blocking(os_status).await.ok() } else { None },
             ..self.status.answer(request).await
         })
     }
@@ -210,6 +212,16 @@ macro_rules! answer_node_calls {
 }
 
 muster_services::for_each_node_call!(answer_node_calls);
+
+/// Blocks.
+fn os_status() -> wire::OsStatus {
+    wire::OsStatus {
+        secure_boot: muster_os::secure_boot::is_enabled(),
+        encrypted: muster_os::encryption::is_active(),
+        platform: muster_os::platform::name().unwrap_or_default(),
+        extensions: muster_os::extensions::active(),
+    }
+}
 
 fn not_answered(method: &str) -> Status {
     Status::unimplemented(format!(

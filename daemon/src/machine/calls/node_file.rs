@@ -64,5 +64,6 @@ fn check_change(before: &NodeConfig, after: &NodeConfig) -> Result<(), String> {
     if before.cluster.name != after.cluster.name {
         return Err(format!("the file is for the cluster {}", after.cluster.name));
     }
+    muster_os::encryption::check(&after.install.recovery_keys)?;
     stored::check_image(after)
 }

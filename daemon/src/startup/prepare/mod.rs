@@ -157,6 +157,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         NameChoice::Wait(condition) => return Err(StartupBlocker::Awaited(condition)),
     };
     let Configured { mut config, token, role_origin } = file.effective(&name)?;
+    check_encryption(&config)?;
     components::resolve(&mut config, &state_dir);
     if let Some(membership) = &membership {
         check_membership(membership, &state_dir, &config, &role_origin)?;
@@ -269,6 +270,18 @@ fn check_ports(
         Some(problem) => Err(refuse(&problem)),
         None => Ok(None),
     }
+}
+
+/// Only Muster OS encrypts, and it does so before this program starts.
+fn check_encryption(config: &NodeConfig) -> Result<(), FatalError> {
+    if config.install.recovery_keys.is_empty() || muster_os::encryption::is_active() {
+        return Ok(());
+    }
+    Err(FatalError::Machine(
+        "machine.systemDiskEncryption is set, and only Muster OS encrypts its disk; encrypt this machine with its own \
+         tools, and remove the field for it"
+            .to_owned(),
+    ))
 }
 
 fn cannot_listen(problem: &ports::PortProblem) -> FatalError {

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::maintenance_client_config;
+use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
@@ -14,6 +15,7 @@ use super::messages::{
     Hello, MachineDescription, MaintenanceAction, Reply, Request, Transfer, receive, send,
 };
 use super::proof::{Prover, SessionBinding, image_key};
+use crate::recovery::DiskSecret;
 
 /// Time limit for the machine's answer to a request. It may have to stop `musterd` first.
 const REPLY_TIMEOUT: Duration = Duration::from_mins(2);
@@ -61,6 +63,18 @@ impl MaintenanceSession {
     pub fn is_of(&self, operator: &OperatorIdentity) -> bool {
         let proof = self.hello.image_proof.as_ref();
         proof.is_some_and(|proof| self.binding.check(&image_key(operator), Prover::Machine, proof))
+    }
+
+    /// Returns the envelope of the machine's disk, if that is locked.
+    pub fn envelope(&self) -> Option<&str> {
+        self.hello.envelope.as_deref()
+    }
+
+    /// Returns true if the machine has the TPM that the secret was sealed to. A stolen disk does not prove that.
+    pub fn has_tpm_of(&self, secret: &DiskSecret) -> bool {
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &secret.machine_key);
+        let proof = self.hello.tpm_proof.as_ref();
+        proof.is_some_and(|proof| key.verify(&self.binding.for_tpm(), proof).is_ok())
     }
 
     /// Makes the request. `transfer` sends or receives what follows it, once the caller is admitted.

@@ -34,6 +34,10 @@ pub(super) struct Hello {
     pub(super) machine: MachineDescription,
     pub(super) code_proof: Vec<u8>,
     pub(super) image_proof: Option<Vec<u8>>,
+    /// Of a locked disk: [`crate::recovery`].
+    pub(super) envelope: Option<String>,
+    /// With it, a signature by the machine's TPM.
+    pub(super) tpm_proof: Option<Vec<u8>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,10 +73,16 @@ pub enum MaintenanceAction {
     RecoverAdmin {
         key: OperatorKey,
         name: String,
+        /// Of an encrypted disk.
+        passphrase: Option<String>,
+    },
+    /// Seal the disk to the TPM again, and reboot. The passphrase alone admits.
+    Unlock {
+        passphrase: String,
     },
 }
 
-/// Omits the values: two are secrets.
+/// Omits the values: some are secrets.
 impl std::fmt::Debug for MaintenanceAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
@@ -83,6 +93,7 @@ impl std::fmt::Debug for MaintenanceAction {
             Self::Unblock => "unblock",
             Self::Backup { .. } => "backup",
             Self::RecoverAdmin { .. } => "recover-admin",
+            Self::Unlock { .. } => "unlock",
         })
     }
 }

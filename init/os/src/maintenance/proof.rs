@@ -33,6 +33,11 @@ impl SessionBinding {
         )
     }
 
+    /// Returns what a TPM signs to prove that it is at the machine's end.
+    pub(super) fn for_tpm(self) -> Vec<u8> {
+        [b"muster-os session 1", &self.0[..]].concat()
+    }
+
     pub(super) fn prove(self, secret: &str, prover: Prover) -> Vec<u8> {
         let (key, message) = self.parts(secret, prover);
         hmac::sign(&key, &message).as_ref().to_vec()

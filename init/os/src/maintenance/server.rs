@@ -26,6 +26,53 @@ pub struct MachineAccess {
     pub image_key: Option<String>,
     /// Without one, only the code admits.
     pub operators: Vec<OperatorKey>,
+    pub disk: DiskAccess,
+}
+
+/// Signs a message with the machine's TPM.
+pub type TpmSigner = Box<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send>;
+
+/// The state of the disk's encryption.
+pub enum DiskAccess {
+    Plain,
+    /// The TPM has opened it, as it would for a thief of the machine, who also has the console.
+    Open,
+    Locked {
+        envelope: String,
+        sign: TpmSigner,
+    },
+}
+
+impl std::fmt::Debug for DiskAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DiskAccess").finish_non_exhaustive()
+    }
+}
+
+impl MachineAccess {
+    /// Returns the reason against a caller who has proved these.
+    fn refusal(&self, action: &MaintenanceAction, has_code: bool, has_key: bool) -> Option<&str> {
+        use MaintenanceAction::{Backup, Logs, Reboot, Unlock, Wipe};
+        match (action, &self.disk) {
+            (Unlock { .. }, DiskAccess::Locked { .. }) => None,
+            // Neither the log of a console nor an admin who was removed meanwhile must get the cluster's data.
+            (Backup { .. }, _) if !(has_code && has_key) => {
+                Some("a backup needs both an admin's key and the code")
+            }
+            _ if has_key => None,
+            (Logs { .. } | Reboot | Wipe, _)
+            | (_, DiskAccess::Plain | DiskAccess::Locked { .. })
+                if has_code =>
+            {
+                None
+            }
+            _ if has_code => {
+                Some("its disk is encrypted, so the code alone only reads logs, reboots and wipes")
+            }
+            _ if self.operators.is_empty() => Some("it takes no key"),
+            _ => Some("it does not know this operator's key"),
+        }
+    }
 }
 
 /// Omits the secrets.
@@ -80,24 +127,16 @@ pub fn serve(
     let mut stream = StreamOwned::new(connection, socket);
     let prove = |secret: &String| binding.prove(secret, Prover::Machine);
     let (code_proof, image_proof) = (prove(&access.code), access.image_key.as_ref().map(prove));
-    send(&mut stream, &Hello { machine, code_proof, image_proof })?;
+    let (envelope, tpm_proof) = match &access.disk {
+        DiskAccess::Locked { envelope, sign } => (Some(envelope.clone()), sign(&binding.for_tpm())),
+        DiskAccess::Plain | DiskAccess::Open => (None, None),
+    };
+    send(&mut stream, &Hello { machine, code_proof, image_proof, envelope, tpm_proof })?;
     let Request { code_proof, action } = receive(&mut stream)?;
     let has_code =
         code_proof.is_some_and(|proof| binding.check(&access.code, Prover::Caller, &proof));
     let has_key = caller.is_some_and(|key| access.operators.contains(&key));
-    // Neither the log of a console nor an admin who was removed meanwhile must get the cluster's data.
-    if matches!(action, MaintenanceAction::Backup { .. }) && !(has_code && has_key) {
-        return send(
-            &mut stream,
-            &Reply::Refused("a backup needs both an admin's key and the code".to_owned()),
-        );
-    }
-    if !has_code && !has_key {
-        let why = if access.operators.is_empty() {
-            "it takes no key"
-        } else {
-            "it does not know this operator's key"
-        };
+    if let Some(why) = access.refusal(&action, has_code, has_key) {
         return send(&mut stream, &Reply::Refused(why.to_owned()));
     }
     stream.sock.1 = Instant::now() + SESSION_TIMEOUT;

@@ -40,6 +40,17 @@ fn only_the_seed_of_an_image_changes_wherever_it_lies() {
     }
 }
 
+#[test]
+fn the_partition_of_an_encrypted_disk_has_no_image_key_and_admits_nobody() {
+    let whole = Seed { image_key: Some("secret".to_owned()), ..seed() };
+    let (public, private) = whole.split().unwrap();
+    assert_eq!(public.image_key, None);
+    assert!(!private.contains("machine"));
+    let thief = muster_types::PublicKey::from_bytes([2; 32]).into();
+    assert_eq!(Seed { operators: vec![thief], ..public.clone() }.join(&private), whole);
+    assert_eq!(public.join("").operators, []);
+}
+
 proptest! {
     #[test]
     fn a_damaged_seed_is_never_read_as_another(at in 0..400_usize, byte: u8, length in 0..500_usize) {

@@ -46,6 +46,8 @@ const LOCAL: &[(&str, &[i32])] = &[
         "os recover-admin 127.0.0.1:1 --public-key ed25519:AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=",
         &[4],
     ),
+    ("os recovery-key DIR/recovery-FORM", &[0]),
+    ("os unlock 127.0.0.1:1 --recovery-key DIR/token", &[4]),
     ("os unblock 127.0.0.1:1 --yes", &[4]),
     ("os backup 127.0.0.1:1 DIR/backup-FORM", &[4]),
     ("discover 127.0.0.1:1", &[0]),

@@ -57,7 +57,7 @@ pub(super) fn keep_kubernetes(slots: &BootSlots) -> Result<(), String> {
 }
 
 impl NodeUpgrader {
-    /// Refuses a release of the other kind, and an image that does not fit. Returns the image on Muster OS.
+    /// Refuses a release of the other kind, and an image that does not fit or would not start. Returns the image on Muster OS.
     pub(super) async fn check_image(
         &self,
         release: &Digest,
@@ -76,10 +76,13 @@ impl NodeUpgrader {
         if self.paths.kubernetes.is_some() && manifest.kubernetes.is_none() {
             return Err("it runs Kubernetes, and the image has none".to_owned());
         }
-        let checked =
-            spawn_blocking(move || slot::check_room(&SystemDisk::find()?, [root, verity, kernel]));
-        checked.await.map_err(|error| error.to_string())??;
-        self.releases.image(release).await
+        let Some(image) = self.releases.image(release).await? else { return Ok(None) };
+        let uki = self.releases.program(release, KERNEL).await.map_err(|error| chain(&error))?;
+        let checked = spawn_blocking(move || {
+            slot::check_room(&SystemDisk::find()?, [root, verity, kernel])?;
+            slot::check_trust(&image, &uki).map(|()| Some(image))
+        });
+        checked.await.map_err(|error| error.to_string())?
     }
 
     /// Returns `None` on another system.

@@ -13,15 +13,15 @@ use muster_os::run::{
 };
 use muster_os::stored::{self, MachineDefinition, hardware_name, is_member, token_id};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{entries, guard, hardware, host, install, platform};
+use muster_os::{encryption, entries, guard, hardware, host, install, platform};
 use muster_types::NodeName;
 
 use crate::console::{log, show};
-use crate::listeners;
 use crate::machine::{
     CONFIG_PROBLEM, GUARDED, Machine, Phase, Progress, Report, STORAGE_PROBLEM, check_new,
-    hand_over, installed_disk, is_live, power, run_file,
+    hand_over, installed_disk, is_live, power, protect, run_file, store,
 };
+use crate::{listeners, recovery};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -50,6 +50,7 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(|| listeners::announce(&udp, &machine));
         scope.spawn(|| machine.system.as_ref().map(keep_entries));
         scope.spawn(consent_to_new_admin);
+        scope.spawn(|| machine.system.as_ref().map(recovery::keep_current));
         scope.spawn(|| follow_platform(&machine));
         let mut shown = (String::new(), started);
         loop {
@@ -76,9 +77,8 @@ fn follow_platform(machine: &Machine) {
         if !is_wanted() {
             return;
         }
-        let taken = offered
-            .map(MachineDefinition::new)
-            .and_then(|definition| definition.config().and_then(|_| definition.store()));
+        let taken =
+            offered.and_then(|text| store(machine.system.as_ref(), &MachineDefinition::new(text)));
         if let Err(why) = taken {
             write_file(run_file(CONFIG_PROBLEM), why, PRIVATE_MODE).unwrap_or_else(|why| log(&why));
         }
@@ -192,6 +192,10 @@ fn announce(machine: &Machine, state: String) {
 /// Returns the next phase, or what the machine waits for.
 fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<Phase, String> {
     let storage = read_text(run_file(STORAGE_PROBLEM));
+    if encryption::is_locked() {
+        machine.report().name = machine.seed().name.and_then(|name| name.parse().ok());
+        return Err(format!("is locked: {storage}; see `musterctl os unlock`"));
+    }
     if !storage.is_empty() {
         return Err(format!(
             "has no usable state: {storage}; see `musterctl os logs` and `musterctl os wipe`"
@@ -223,6 +227,11 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     if !is_member() {
         check_new(&config)?;
         machine.update_seed(|seed| seed.operators = stored::admins(&config))?;
+    }
+    // A patch for its name may ask for encryption only now.
+    protect(machine.system.as_ref(), &config)?;
+    if encryption::is_state_pending() {
+        return Ok(Phase::MustReboot("its state is to be encrypted".to_owned()));
     }
     match &machine.system {
         Some(system) => start(machine, system, &config),

@@ -4,23 +4,35 @@
 use std::fs;
 use std::path::Path;
 
-use muster_config::DEFAULT_STATE_DIR;
+use muster_config::{DEFAULT_STATE_DIR, HostConfig};
 use muster_files::PRIVATE_MODE;
+use muster_os::image::is_signed;
 use muster_os::paths::{CONFIG, LIVE};
 use muster_os::run::{mount, names_in, read_text, run, settle, write_file};
 use muster_os::seed::Seed;
 use muster_os::stored::{MachineDefinition, admins, token_id};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{extensions, guard, host, platform};
+use muster_os::{encryption, entries, extensions, guard, host, platform, secure_boot, tpm};
 
 use crate::console::{log, show};
-use crate::machine::{CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, now, power, run_file};
+use crate::machine::{CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, now, power, run_file, store};
+
+/// File in the run directory that stops `muster-trial.timer`.
+const NO_TRIAL: &str = "no-trial";
 
 const JOURNALS: &str = "/var/log/journal";
 
 pub(crate) fn prepare() -> Result<(), String> {
     settle();
-    let system = if is_live() { Ok(None) } else { open_disk().map(Some) };
+    if !entries::is_trial_boot() {
+        write_file(run_file(NO_TRIAL), "", PRIVATE_MODE)?;
+    }
+    let is_genuine = if is_signed() { secure_boot::check_command_line() } else { Ok(()) };
+    let mut system =
+        if is_live() { is_genuine.map(|()| None) } else { open_disk(is_genuine).map(Some) };
+    if is_signed() {
+        system = tpm::end_unsealing().and(system);
+    }
     let mounts = read_text("/proc/self/mounts");
     for point in
         [CONFIG, "/var"].into_iter().filter(|point| !mounts.contains(&format!(" {point} ")))
@@ -28,23 +40,52 @@ pub(crate) fn prepare() -> Result<(), String> {
         mount("tmpfs", point, "tmpfs", "mode=0755")?;
     }
     let outcome = match system {
-        Ok(system) => take_config(system.as_ref()).map_err(|why| (CONFIG_PROBLEM, why)),
-        Err(why) => Err((STORAGE_PROBLEM, why)),
+        Ok(system) => {
+            let taken = take_config(system.as_ref()).map_err(|why| (CONFIG_PROBLEM, why));
+            let state = system.as_ref().map_or(Ok(()), encrypt_state);
+            state.map_err(|why| (STORAGE_PROBLEM, why)).and(taken)
+        }
+        Err(why) => {
+            // For the network of a locked machine.
+            platform::prepare(&disk_seed(), false).map_or_else(|why| log(&why), drop);
+            Err((STORAGE_PROBLEM, why))
+        }
     };
+    if encryption::is_locked() {
+        log(&encryption::unseal_error());
+    }
     if let Err((file, why)) = outcome {
         log(&why);
         write_file(run_file(file), why, PRIVATE_MODE)?;
     }
     keep_journal();
     let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
-    let host = config.map(|config| config.host).unwrap_or_default();
+    let host = config.map_or_else(
+        || HostConfig { interfaces: disk_seed().interfaces, ..HostConfig::default() },
+        |config| config.host,
+    );
     extensions::prepare(&host);
     host::write_network(&host).map(drop)
 }
 
-fn open_disk() -> Result<SystemDisk, String> {
+fn disk_seed() -> Seed {
+    SystemDisk::find().map(|system| system.seed()).unwrap_or_default()
+}
+
+/// Completes an encryption that has begun in this boot. Nothing uses the state yet.
+fn encrypt_state(system: &SystemDisk) -> Result<(), String> {
+    if !encryption::is_state_pending() {
+        return Ok(());
+    }
+    run("umount", &["/var"])?;
+    system.mount_state().or_else(|why| mount("tmpfs", "/var", "tmpfs", "mode=0755").and(Err(why)))
+}
+
+/// `is_genuine`: the result of the check of the kernel's arguments.
+fn open_disk(is_genuine: Result<(), String>) -> Result<SystemDisk, String> {
     let system = SystemDisk::find()?;
     system.mount_esp()?;
+    is_genuine?;
     let system = system.complete()?;
     if system.seed().must_erase {
         erase(&system)?;
@@ -61,8 +102,10 @@ fn open_disk() -> Result<SystemDisk, String> {
         if let Some(config) = config.filter(|_| system.seed().has_stale_operators) {
             system.update_seed(|seed| seed.operators = admins(&config))?;
         }
+        let image_key = system.seed().image_key;
         run("umount", &[CONFIG, "/var"])?;
         erase(&system)?;
+        system.update_seed(|seed| seed.image_key = image_key)?;
         if order.starts_with("poweroff") {
             power("poweroff")?;
         }
@@ -84,9 +127,7 @@ fn take_config(system: Option<&SystemDisk>) -> Result<(), String> {
     let is_wanted = MachineDefinition::read().is_none() && !seed.was_erased;
     let user_data = platform::prepare(&seed, is_wanted && seed.node_file.is_none())?;
     if let Some(text) = seed.node_file.or(user_data).filter(|_| is_wanted) {
-        let definition = MachineDefinition::new(text);
-        definition.config()?;
-        definition.store()?;
+        store(system, &MachineDefinition::new(text))?;
     }
     system.map_or(Ok(()), |system| system.update_seed(|seed| seed.node_file = None))
 }

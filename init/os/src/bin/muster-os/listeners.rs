@@ -16,7 +16,7 @@ use rustls::ServerConfig;
 
 use crate::console::log;
 use crate::machine::{Machine, is_live, now};
-use crate::requests;
+use crate::{recovery, requests};
 
 /// Sessions at a time, and those of one address. Each has a thread.
 const MAX_SESSIONS: usize = 64;
@@ -90,7 +90,8 @@ fn session(connection: (TcpStream, Arc<ServerConfig>), source: IpAddr, machine: 
         interfaces: hardware::links(),
     };
     let (image_key, operators) = (machine.seed().image_key, machine.operators());
-    let access = MachineAccess { code: machine.code.clone(), image_key, operators };
+    let disk = recovery::disk_access(machine);
+    let access = MachineAccess { code: machine.code.clone(), image_key, operators, disk };
     let served = server::serve(connection, (description, &access), |action, upload| {
         log(&format!("{source} requests: {action:?}"));
         requests::carry_out(machine, action, upload)

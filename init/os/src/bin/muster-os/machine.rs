@@ -6,13 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use muster_config::NodeConfig;
 use muster_os::hardware::{self, Disk};
+use muster_os::image::is_signed;
 use muster_os::install::{self, is_installed};
 use muster_os::maintenance::proof::new_code;
 use muster_os::paths::{LIVE, RUN};
 use muster_os::run::{read_text, run};
 use muster_os::seed::Seed;
+use muster_os::stored::{self, MachineDefinition};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{host, stored};
+use muster_os::{encryption, guard, host};
 use muster_types::{NodeName, OperatorKey};
 
 /// File in [`RUN`] with the reason why the state is unusable.
@@ -51,7 +53,30 @@ pub(crate) fn installed_disk() -> Option<Disk> {
 /// Refuses a configuration that this machine cannot become. A member starts anyway, and reports it.
 pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
     stored::check_image(config)?;
+    if let Some(arguments) = config.host.kernel_args.as_deref().filter(|_| is_signed()) {
+        let refusal = guard::refusal(arguments);
+        refusal.map_or(Ok(()), |why| Err(format!("machine.install.extraKernelArgs: {why}")))?;
+    }
     host::foresee_problems(&config.host).into_values().next().map_or(Ok(()), Err)
+}
+
+/// Gives the machine the encryption that a configuration asks for, or refuses that.
+pub(crate) fn protect(system: Option<&SystemDisk>, config: &NodeConfig) -> Result<(), String> {
+    let keys = &config.install.recovery_keys;
+    encryption::check(keys)?;
+    match system {
+        Some(system) if !keys.is_empty() && !encryption::is_active() => system.encrypt(keys),
+        _ => Ok(()),
+    }
+}
+
+/// Stores a configuration, but never in the clear if it asks for encryption.
+pub(crate) fn store(
+    system: Option<&SystemDisk>,
+    definition: &MachineDefinition,
+) -> Result<(), String> {
+    protect(system, &definition.config()?)?;
+    definition.store()
 }
 
 /// Makes the firmware start the node on a disk, and returns the next phase.

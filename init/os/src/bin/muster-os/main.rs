@@ -6,6 +6,7 @@ mod boot;
 mod console;
 mod listeners;
 mod machine;
+mod recovery;
 mod requests;
 
 use std::path::Path;

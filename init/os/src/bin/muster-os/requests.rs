@@ -11,12 +11,13 @@ use muster_os::paths::STATUS;
 use muster_os::run::{Attempted as _, mount, names_in, read_text, remove_file, run, write_file};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
-use muster_os::{image, install};
+use muster_os::{encryption, image, install};
 
 use crate::machine::{
     Machine, Phase, Progress, STORAGE_PROBLEM, check_new, hand_over, installed_disk, is_live,
-    run_file,
+    run_file, store,
 };
+use crate::recovery;
 
 /// Directory in memory for an image that is sent.
 const UPLOAD: &str = "/var/tmp/image";
@@ -32,11 +33,12 @@ pub(crate) fn carry_out(
     transfer: &mut dyn Transfer,
 ) -> Result<String, String> {
     let mut progress = machine.progress();
-    progress.is_attended = true;
+    // Anybody may send that.
+    progress.is_attended |= !matches!(action, MaintenanceAction::Unlock { .. });
     match action {
         MaintenanceAction::Apply { node_file, image_key, image } => {
             progress.upload = (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
-            let outcome = apply(&mut progress, node_file)?;
+            let outcome = apply(machine, &mut progress, node_file)?;
             machine.update_seed(|seed| seed.image_key = Some(image_key))?;
             Ok(outcome)
         }
@@ -70,13 +72,19 @@ pub(crate) fn carry_out(
             Ok("starts its node".to_owned())
         }
         MaintenanceAction::Backup { snapshot } => send_backup(snapshot, transfer),
-        MaintenanceAction::RecoverAdmin { key, name } => {
+        MaintenanceAction::Unlock { passphrase } => {
+            let outcome = recovery::unlock(machine, &passphrase)?;
+            progress.phase = Phase::MustReboot("its disk is sealed again".to_owned());
+            Ok(outcome)
+        }
+        MaintenanceAction::RecoverAdmin { key, name, passphrase } => {
             let disk = installed_disk().filter(|_| is_live());
             let disk = disk.ok_or("it is no medium beside an installed node; boot one without a configuration")?;
-            mount(&disk.partition(CONFIG_PARTITION)?.path, INSTALLED_CONFIG, "ext4", "nodev,nosuid,noexec")?;
+            let device = encryption::open_installed(&disk.partition(CONFIG_PARTITION)?.path, passphrase.as_deref())?;
+            mount(&device, INSTALLED_CONFIG, "ext4", "nodev,nosuid,noexec")?;
             let written = write_file(Path::new(INSTALLED_CONFIG).join(stored::NEW_ADMIN), format!("{key} {name}"), PRIVATE_MODE);
             run("umount", &[INSTALLED_CONFIG])?;
-            written?;
+            encryption::close().and(written)?;
             progress.phase = hand_over(&disk.path);
             Ok("starts its node, which then consents to the new admin".to_owned())
         }
@@ -84,7 +92,7 @@ pub(crate) fn carry_out(
 }
 
 /// Checks all that can be known before anything is written.
-fn apply(progress: &mut Progress, node_file: String) -> Result<String, String> {
+fn apply(machine: &Machine, progress: &mut Progress, node_file: String) -> Result<String, String> {
     if run_file(STORAGE_PROBLEM).exists() {
         return Err("its state is unusable; `musterctl os wipe` erases it".to_owned());
     }
@@ -95,6 +103,7 @@ fn apply(progress: &mut Progress, node_file: String) -> Result<String, String> {
     let definition = MachineDefinition::new(node_file);
     let config = definition.config()?;
     check_new(&config)?;
+    encryption::check(&config.install.recovery_keys)?;
     let outcome = if is_live() {
         format!("installs itself on {}, and reboots", install::choose_here(&config)?.summary())
     } else if is_member() {
@@ -106,7 +115,7 @@ fn apply(progress: &mut Progress, node_file: String) -> Result<String, String> {
         run("systemctl", &["stop", "musterd"])?;
         remove_file(STATUS)?;
     }
-    definition.store()?;
+    store(machine.system.as_ref(), &definition)?;
     (progress.phase, progress.is_adopted) = (Phase::Preparing, true);
     Ok(outcome)
 }

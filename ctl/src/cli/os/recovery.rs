@@ -1,0 +1,121 @@
+//! The recovery keys of encrypted disks: `os recovery-key`, `os unlock`, and their part of a new cluster.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_os::maintenance::client::MaintenanceSession;
+use muster_os::maintenance::messages::MaintenanceAction;
+use muster_os::recovery::{DiskSecret, new_key};
+use muster_pki::operator::OperatorIdentity;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::error::OsError;
+use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
+use crate::cli::failure::CommandFailure;
+use crate::cli::parse;
+use crate::files;
+use crate::output::{Printer, Render};
+
+/// Name of the key beside a new `node.yaml`.
+pub(crate) const RECOVERY_KEY: &str = "recovery.key";
+
+/// Bytes of a file with keys.
+const MAX_FILE: usize = 64 << 10;
+
+/// Adds encryption to a new `node.yaml`. Returns the file of its new recovery key.
+pub(crate) fn add_encryption(node_file: &mut Zeroizing<String>) -> Zeroizing<String> {
+    let (private, public) = new_key();
+    let section = format!(
+        "\nmachine:\n  # Muster OS encrypts its disk. If the TPM refuses, {RECOVERY_KEY} unlocks it.\n  \
+         systemDiskEncryption:\n    recoveryKeys: [{public}]\n"
+    );
+    *node_file = node_file.replacen("\nmachine:\n", &section, 1).into();
+    private.into()
+}
+
+/// Make a recovery key for machine.systemDiskEncryption, and print its public key; `age-keygen` makes the same
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  musterctl os recovery-key recovery.key")]
+pub(crate) struct NewRecoveryKey {
+    /// Path of the new file
+    #[arg(value_name = "FILE", value_parser = parse::path)]
+    file: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct WrittenKey {
+    file: PathBuf,
+    public_key: String,
+}
+
+impl Render for WrittenKey {
+    fn text(&self) -> String {
+        self.public_key.clone()
+    }
+
+    fn prose(&self) -> String {
+        format!(
+            "Wrote {}. Keep it away from the machines.\n\n\
+             Next: add this to machine.systemDiskEncryption.recoveryKeys in node.yaml",
+            self.file.display()
+        )
+    }
+}
+
+impl NewRecoveryKey {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+        let (private, public_key) = new_key();
+        files::create_all(&[(self.file.clone(), Zeroizing::new(private).as_bytes())])?;
+        Ok(out.show(&WrittenKey { file: self.file, public_key })?)
+    }
+}
+
+/// Unlock a machine whose TPM refuses: it seals its disk again, and reboots; needs no cluster and no context
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    musterctl os unlock 10.0.0.11 --recovery-key prod/recovery.key\n  \
+    musterctl os unlock 10.0.0.11 --recovery-key prod/recovery.key --code    the disk is in another machine")]
+pub(crate) struct Unlock {
+    /// Address of the machine, as `musterctl discover` shows it
+    #[arg(value_name = "ADDRESS", value_parser = parse_address)]
+    address: SocketAddr,
+    /// File with the key. It stays here: only the passphrase of this one disk is sent
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    recovery_key: PathBuf,
+    /// Identify the machine by the code on its console, from standard input, in place of its TPM
+    #[arg(long)]
+    code: bool,
+}
+
+impl Unlock {
+    pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
+        let options = MachineAccessOptions { code: self.code, insecure: false };
+        let machine = MaintainedMachine::of(self.address, options, OperatorIdentity::generate())?;
+        let (session, passphrase) = identify(&machine, &self.recovery_key)?;
+        let outcome =
+            machine.request_in(session, MaintenanceAction::Unlock { passphrase }, |_| Ok(()))?;
+        Ok(out.show(&MachineOutcome { address: self.address.ip(), outcome })?)
+    }
+}
+
+/// Returns the passphrase of a locked machine's disk, and the only session in which that may be sent.
+pub(super) fn identify(
+    machine: &MaintainedMachine,
+    key_file: &Path,
+) -> Result<(MaintenanceSession, String), CommandFailure> {
+    let (keys, address) = (files::read(key_file, MAX_FILE)?, machine.address);
+    let session = machine.connect()?;
+    let envelope = session.envelope().ok_or_else(|| OsError::NotLocked {
+        address,
+        state: muster_types::text::sanitize(&session.machine().state),
+    })?;
+    let secret = DiskSecret::unwrap_with(envelope, &keys)
+        .map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why })?;
+    if !machine.has_code() && !session.has_tpm_of(&secret) {
+        return Err(OsError::OtherTpm(address).into());
+    }
+    Ok((session, secret.passphrase))
+}

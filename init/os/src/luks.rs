@@ -1,0 +1,172 @@
+//! One LUKS2 volume, through cryptsetup and systemd. A passphrase is always passed as a file.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use muster_files::PRIVATE_MODE;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::paths::{PCR_KEY, RUN};
+use crate::run::{Attempted as _, run, write_file};
+use crate::tpm;
+
+const CIPHER: &str = "aes-xts-plain64";
+
+/// Bytes before the data: both headers and the key slots.
+pub(crate) const HEADER_BYTES: u64 = 4 << 20;
+
+/// Id and type of the token with the envelope.
+const RECOVERY_TOKEN: (&str, &str) = ("8", "muster-recovery");
+
+/// The PCR with the state and the keys of Secure Boot.
+const SECURE_BOOT_PCR: u64 = 7;
+
+/// What a seal binds, besides the signed image in PCR 11 and an untouched PCR 12.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Binding {
+    SecureBoot,
+    /// For an installer. The first boot of the disk may enrol the keys, and then seals again.
+    ImageOnly,
+}
+
+/// The volume on a device or in a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Volume<'a>(pub(crate) &'a str);
+
+/// The part of a header that is checked or used. Anybody who has the disk can change it.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Header {
+    keyslots: BTreeMap<String, Value>,
+    segments: BTreeMap<String, Value>,
+    tokens: BTreeMap<String, Value>,
+}
+
+impl Header {
+    /// cryptsetup accepts a null cipher, with which a thief could plant data or a key slot.
+    fn parse(text: &str) -> Result<Self, String> {
+        let header: Self = serde_json::from_str(text).cannot("read the LUKS header")?;
+        let areas = header.keyslots.values().map(|slot| &slot["area"]);
+        let is_encrypted =
+            areas.chain(header.segments.values()).all(|one| one["encryption"] == CIPHER);
+        if is_encrypted && header.segments.len() == 1 {
+            return Ok(header);
+        }
+        Err("somebody has changed the cipher in its LUKS header".to_owned())
+    }
+
+    pub(crate) fn envelope(&self) -> Option<String> {
+        Some(self.tokens.get(RECOVERY_TOKEN.0)?["envelope"].as_str()?.to_owned())
+    }
+
+    /// Returns true if a seal is still [`Binding::ImageOnly`].
+    pub(crate) fn has_weak_seal(&self) -> bool {
+        let mut bound = self.tokens.values().filter_map(|token| token["tpm2-pcrs"].as_array());
+        bound.any(|pcrs| !pcrs.contains(&SECURE_BOOT_PCR.into()))
+    }
+}
+
+/// Returns the device of an open volume.
+pub(crate) fn mapped(name: &str) -> String {
+    format!("/dev/mapper/{name}")
+}
+
+/// Closes a volume, if it is open.
+pub(crate) fn close(name: &str) -> Result<(), String> {
+    if Path::new(&mapped(name)).exists() {
+        run("cryptsetup", &["close", name])?;
+    }
+    Ok(())
+}
+
+impl Volume<'_> {
+    pub(crate) fn exists(self) -> bool {
+        let mut magic = [0; 6];
+        File::open(self.0).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
+            && magic == *b"LUKS\xba\xbe"
+    }
+
+    pub(crate) fn header(self) -> Result<Header, String> {
+        Header::parse(&run("cryptsetup", &["luksDump", "--dump-json-metadata", self.0])?)
+    }
+
+    /// Writes only the header, so the size of the device does not matter. The passphrase is random, and needs no stretching.
+    pub(crate) fn format(self, key_file: &str) -> Result<(), String> {
+        let offset = format!("--offset={}", HEADER_BYTES / 512);
+        let options = ["--batch-mode", "--pbkdf=pbkdf2", "--pbkdf-force-iterations=1000", &offset];
+        let rest = ["--type=luks2", "--cipher", CIPHER, "--key-file", key_file, self.0];
+        run("cryptsetup", &[&["luksFormat"][..], &options, &rest].concat()).map(drop)
+    }
+
+    /// Opens it under a name, or else only checks the passphrase.
+    pub(crate) fn open(self, key_file: &str, name: Option<&str>) -> Result<(), String> {
+        self.header()?;
+        let name = name.unwrap_or("--test-passphrase");
+        run(
+            "cryptsetup",
+            &["open", "--disable-external-tokens", "--key-file", key_file, self.0, name],
+        )
+        .map(drop)
+    }
+
+    pub(crate) fn unseal(self, name: &str) -> Result<(), String> {
+        let options = format!("tpm2-device={},headless=yes,tries=1", tpm::DEVICE);
+        run("systemd-cryptsetup", &["attach", name, self.0, "none", &options]).map(drop)
+    }
+
+    /// Replaces the seal, unless there is one with the same policy.
+    pub(crate) fn seal(self, key_file: &str, binding: Binding) -> Result<(), String> {
+        let mut pcrs = format!("--tpm2-pcrs=12:sha256={}", "0".repeat(64));
+        if binding == Binding::SecureBoot {
+            pcrs = format!("{pcrs}+{SECURE_BOOT_PCR}:sha256");
+        }
+        // Unless the key is named, a missing one silently leaves PCR 11 out.
+        let policy = [&pcrs, "--tpm2-public-key", PCR_KEY, "--tpm2-public-key-pcrs=11"];
+        let rest = ["--tpm2-device", tpm::DEVICE, "--unlock-key-file", key_file, self.0];
+        run("systemd-cryptenroll", &[&["--wipe-slot=tpm2"][..], &policy, &rest].concat()).map(drop)
+    }
+
+    pub(crate) fn remove_seal(self) -> Result<(), String> {
+        run("systemd-cryptenroll", &["--wipe-slot=tpm2", self.0]).map(drop)
+    }
+
+    pub(crate) fn set_envelope(self, envelope: &str) -> Result<(), String> {
+        let ((id, kind), file) = (RECOVERY_TOKEN, format!("{RUN}/token.json"));
+        let token = json!({"type": kind, "keyslots": [], "envelope": envelope});
+        write_file(&file, token.to_string(), PRIVATE_MODE)?;
+        let options = ["--token-id", id, "--token-replace", "--json-file", &file, self.0];
+        run("cryptsetup", &[&["token", "import"][..], &options].concat()).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_without_a_real_cipher_is_refused() {
+        let good = json!({
+            "keyslots": {"0": {"area": {"encryption": CIPHER}}},
+            "segments": {"0": {"encryption": CIPHER}},
+            "tokens": {"0": {"tpm2-pcrs": [7, 12]}, "8": {"envelope": "abc"}},
+        });
+        let with = |pointer: &str, value| {
+            let mut header = good.clone();
+            *header.pointer_mut(pointer).unwrap() = value;
+            Header::parse(&header.to_string())
+        };
+        let header = Header::parse(&good.to_string()).unwrap();
+        assert_eq!((header.envelope().unwrap().as_str(), header.has_weak_seal()), ("abc", false));
+        assert!(with("/tokens/0/tpm2-pcrs", json!([12])).unwrap().has_weak_seal());
+        for (pointer, value) in [
+            ("/keyslots/0/area/encryption", json!("cipher_null-ecb")),
+            ("/segments/0/encryption", json!("cipher_null-ecb")),
+            ("/segments/0", json!({"type": "linear"})),
+            ("/segments", json!({})),
+        ] {
+            with(pointer, value).unwrap_err();
+        }
+    }
+}

@@ -1,0 +1,30 @@
+# shellcheck shell=bash
+# What the parts `secure` and `secure-install` look for on a disk; sourced.
+
+# Prints the first bytes of a partition of machine N: N, its number, MiB.
+partition() {
+  dd if="$1.disk" skip="$(sfdisk --json "$1.disk" | jq ".partitiontable.partitions[$2 - 1].start")" count=$(($3 * 2048)) status=none
+}
+
+# Prints the LUKS header of the configuration of machine N.
+header() { partition "$1" 7 8 >header && cryptsetup luksDump --dump-json-metadata header; }
+
+# Succeeds if the only seal of machine N binds Secure Boot, the signed image and its arguments.
+is_sealed() {
+  header "$1" | jq -e '[.tokens[] | select(.type == "systemd-tpm2") | [."tpm2-pcrs", .tpm2_pubkey_pcrs]] == [[[7, 12], [11]]]'
+}
+
+# Succeeds if the disk of machine N has neither the token, nor a key that the running node has, nor the image key.
+has_no_secret() {
+  local token key passphrase
+  token=$(sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml)
+  key=$(ctl read /var/lib/muster/etcd/tls/peer.pem -n cp-1 | sed -n '/BEGIN PRIVATE KEY/{n;p}')
+  passphrase=$(header "$1" | jq -r '.tokens."8".envelope' | base64 -d | age -d -i lab/recovery.key | jq -r .passphrase)
+  [[ $token && $key && $passphrase ]] || fail 'a secret to look for is unknown'
+  # The stock programs open the state with the recovery key.
+  partition "$1" 8 8 >state-header
+  printf %s "$passphrase" | cryptsetup open --test-passphrase --key-file - state-header
+  [[ $(tar -cS "$1.disk" | LC_ALL=C grep -czaF -e "$token" -e "$key" -e "$passphrase" -e '"imageKey":"') == 0 ]]
+}
+
+unlock() { musterctl os unlock "$@"; }

@@ -1,0 +1,87 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # variables of os.sh
+# The part `secure-install` of tests/os.sh.
+
+# shellcheck source=tests/os/protection.sh
+. "$repository/tests/os/protection.sh"
+start_network
+musterctl init lab --control-planes 1 --encrypt
+token=$(sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml)
+refuses 'signed file for PXE' musterctl os image --from "$(built signed efi)" -o lab.efi
+from_cd() { power_on 1 -drive "if=none,id=cd,media=cdrom,format=raw,file=$1" -device ide-cd,drive=cd,bootindex=0; }
+
+say 'without a TPM, encryption is not skipped'
+musterctl os image --config lab/node.yaml --from "$(built signed raw)" -o 2.disk
+truncate -s 8G 2.disk
+power_on 2
+shows 2 'state +waits for a configuration.*needs a TPM 2.0'
+cut_power 2
+
+say 'a CD installs on a large disk, which enrols the keys and completes its seal'
+musterctl os image --config lab/node.yaml --from "$(built signed iso)" -o lab.iso
+truncate -s 1T 1.disk && mkdir 1.tpm
+from_cd lab.iso
+shows 1 'state +ready'
+healthy
+prints 'cp-1 +on +LUKS2, TPM' ctl status
+eventually 120 is_sealed 1
+has_no_secret 1
+(($(du -m 1.disk | cut -f 1) < 1024))
+power_off 1
+
+say 'the firmware refuses an unsigned medium, and SMBIOS adds neither a unit nor an argument'
+unit=$(printf '%s\n' '[Unit]' DefaultDependencies=no SuccessAction=poweroff-immediate | base64 -w 0)
+wants=$(printf '%s\n' '[Unit]' Wants=intruder.service | base64 -w 0)
+smbios=(-smbios "type=11,value=io.systemd.credential.binary:systemd.extra-unit.intruder.service=$unit"
+  -smbios "type=11,value=io.systemd.credential.binary:systemd.unit-dropin.sysinit.target=$wants")
+forget_console 1
+power_on 1 "${smbios[@]}" -smbios 'type=11,value=io.systemd.stub.kernel-cmdline-extra=systemd.import_credentials=yes' \
+  -drive "if=none,id=cd,media=cdrom,format=raw,file=$(built first iso)" -device ide-cd,drive=cd,bootindex=0
+shows 1 'DVD-ROM.*Access Denied'
+shows 1 'state +has no usable state: its kernel has other arguments than the signed ones'
+power_off 1
+
+say 'options in a boot entry are ignored, and the TPM does not unseal after them'
+esp=1.disk@@$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[0].start') * 512))
+printf '%s\n' 'efi /EFI/muster/a.efi' 'options rdinit=/none' >entry
+mcopy -i "$esp" entry ::loader/entries/muster-99.conf
+forget_console 1
+power_on 1
+shows 1 'state +is locked: its boot had arguments'
+power_off 1
+mdel -i "$esp" ::loader/entries/muster-99.conf
+
+say 'a signed medium cannot open the disk, and adds an admin only with the recovery key'
+musterctl os image --from "$(built signed iso)" -o rescue.iso
+key=$(musterctl operator keygen new.key)
+forget_console 1
+from_cd rescue.iso
+shows 1 'has a node on /dev/vda'
+recover() { code_of 1 | musterctl os recover-admin 10.99.0.11 --public-key "$key" --code "$@"; }
+eventually 60 refuses 'add --recovery-key' recover
+recover --recovery-key lab/recovery.key
+shows 1 'has consented'
+eventually 120 prints 'recovered-admin' ctl operator list
+cut_power 1
+
+say 'an adopted worker encrypts before it stores its configuration, and a reset destroys its keys'
+forget_console 1
+power_on 1
+rm 2.disk 2.vars 2.console && mkdir 2.tpm
+musterctl os image --from "$(built signed raw)" -o 2.disk
+truncate -s 8G 2.disk
+power_on 2
+shows 2 'state +waits for a configuration'
+sed 's/^machine:/&\n  network: {hostname: worker-1}/' lab/node.yaml >worker.yaml
+apply() { musterctl apply-config --nodes 10.99.0.12 --file "$1"; }
+eventually 60 refuses 'a signed image takes none' apply <(sed 's/^machine:/&\n  install: {extraKernelArgs: [a=b]}/' worker.yaml)
+apply worker.yaml
+shows 2 'state +ready'
+eventually 300 prints 'worker-1 +on +LUKS2, TPM' ctl status
+[[ $(tar -cS 2.disk | LC_ALL=C grep -czaF "$token") == 0 ]]
+forget_console 2
+ctl reset worker-1 --yes --watch --settle 5s --deadline 20m
+shows 2 'state +waits for a configuration'
+for number in 7 8; do [[ $(partition 2 $number 4 | LC_ALL=C grep -czaF aes-xts) == 0 ]]; done
+# It has its image key again.
+eventually 60 musterctl os logs 10.99.0.12
