@@ -53,7 +53,7 @@ impl PodNetworkNodes {
         let names: Vec<_> = (0..self.addresses.len()).map(|number| format!("n{number}")).collect();
         let members: BTreeMap<_, _> =
             names.iter().map(String::as_str).zip(self.addresses.iter().copied()).collect();
-        Ok(PodNetwork::plan(self.local(number)?, &self.objects, &members))
+        Ok(PodNetwork::plan_for(self.local(number)?, &self.objects, &members))
     }
 
     /// Makes a host the node with this number, as one pass of `musterd` does.

@@ -109,9 +109,9 @@ impl PodNetworkController {
         let members = (trust.directory.values())
             .filter_map(|peer| Some((peer.name.as_str(), peer.addresses.first()?.ip())));
         let plan = (self.nodes.borrow_and_update().as_ref())
-            .map(|nodes| PodNetwork::plan(local.clone(), nodes, &members.collect()));
+            .map(|nodes| PodNetwork::plan_for(local.clone(), nodes, &members.collect()));
         let Some(plan) = plan.filter(|plan| applied.plan.as_ref() != Some(plan)) else { return };
-        match plan.apply(&self.host, &applied.filter).await {
+        match plan.apply_with(&self.host, &applied.filter).await {
             Ok(network) => {
                 if network.unrouted != applied.unrouted && !network.unrouted.is_empty() {
                     warn!(nodes = ?network.unrouted, "no route to the pods of some nodes");

@@ -11,6 +11,7 @@ mod local;
 mod nft;
 mod probes;
 mod proxy_rules;
+mod released;
 mod routes;
 mod tunnel;
 
@@ -78,13 +79,15 @@ pub struct AppliedNetwork {
     pub paths: NetworkPaths,
     /// The reason by the name of each node whose pods have no route.
     pub unrouted: BTreeMap<String, String>,
+    /// The subnets of those pods.
+    missing: BTreeSet<Subnet>,
 }
 
 impl PodNetwork {
     /// Plans the network. `members` has the address of each member by its name. A kubelet can register its
     /// Node with any subnet, so one that is outside of the cluster's, or overlaps that of an older Node, is ignored.
     /// The directory has no addresses of the second family, so there a member's kubelet names its own gateway.
-    pub fn plan(
+    pub fn plan_for(
         local: LocalNetwork,
         nodes: &WatchedObjects<KubernetesNode>,
         members: &BTreeMap<&str, IpAddr>,
@@ -119,7 +122,7 @@ impl PodNetwork {
     }
 
     /// Makes this machine match the plan, and configures the CNI plugins.
-    pub async fn apply(
+    pub async fn apply_with(
         &self,
         host: &KubernetesHost,
         firewall: &FirewallState,
@@ -163,7 +166,7 @@ impl PodNetwork {
         let ethernet: BTreeSet<_> =
             links.iter().filter(|l| l.is_ethernet).map(|l| l.index).collect();
         let is_on_link = |via| table.link_of(via).is_some_and(|link| ethernet.contains(&link));
-        let (mut peers, mut unrouted) = (Vec::new(), BTreeMap::new());
+        let (mut peers, mut unrouted, mut missing) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         for (pods, peer) in &self.peers {
             let is_tunnelled = peer.address.is_ipv6() == local.address.is_ipv6()
                 && match local.routing() {
@@ -175,7 +178,10 @@ impl PodNetwork {
                 (true, Ok(tunnel)) => {
                     routes.insert(*pods, tunnel.add_peer(*pods, &peer.name, peer.address));
                 }
-                (true, Err(why)) => _ = unrouted.insert(peer.name.clone(), why.clone()),
+                (true, Err(why)) => {
+                    unrouted.insert(peer.name.clone(), why.clone());
+                    missing.insert(*pods);
+                }
                 (false, _) if peer.gateway.is_some() => {
                     routes.insert(*pods, NextHop { gateway: peer.gateway, ..NextHop::default() });
                 }
@@ -191,10 +197,11 @@ impl PodNetwork {
             let remedy = "; with cluster.network.routing `direct`, all nodes must be on one link";
             let remedy = if local.routing().is_direct() { remedy } else { "" };
             unrouted.insert(peer.name.clone(), format!("{error}{remedy}"));
+            missing.insert(to);
         }
         let (local, own) = (local.clone(), own.clone());
         let paths = NetworkPaths { local, own, mtu, peers, unrouted: unrouted.clone() };
-        Ok(AppliedNetwork { paths, unrouted })
+        Ok(AppliedNetwork { paths, unrouted, missing })
     }
 
     /// Returns the routes to this node's pods and to Services, where the machine has none. The kernel looks for a
@@ -301,7 +308,7 @@ mod tests {
         });
         let address = IpAddr::from([10, 0, 0, 2]);
         let members = ["a-thief", "honest", "outside", "inside"].map(|name| (name, address));
-        let plan = PodNetwork::plan(
+        let plan = PodNetwork::plan_for(
             LocalNetwork::new(&NodeSpec::example(), None),
             &nodes.into(),
             &members.into(),
@@ -322,7 +329,7 @@ mod tests {
         }));
         let nodes = [((String::new(), "other".to_owned()), node)].into();
         let members = [("other", [10, 0, 0, 2].into())].into();
-        let plan = PodNetwork::plan(
+        let plan = PodNetwork::plan_for(
             LocalNetwork::new(&NodeSpec::with_dual_stack(), None),
             &nodes,
             &members,
@@ -339,7 +346,7 @@ mod tests {
         }));
         let (spec, nodes) =
             (NodeSpec::with_dual_stack(), [((String::new(), "dead".to_owned()), node)].into());
-        let plan = PodNetwork::plan(
+        let plan = PodNetwork::plan_for(
             LocalNetwork::new(&spec, None),
             &nodes,
             &[("dead", spec.address)].into(),
