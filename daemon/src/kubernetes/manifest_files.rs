@@ -16,7 +16,12 @@ use ring::digest::{SHA256, digest};
 const MAX_FILE: u64 = MAX_MANIFEST_FILE as u64;
 
 /// Reads the objects. Of two objects with one name the second is a problem. May block.
-pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
+pub fn load(manifests: &[Manifest]) -> Manifests {
+    load_with_uploads(manifests, None)
+}
+
+/// Like [`load`]. Without a store, each uploaded manifest is a problem.
+pub fn load_with_uploads(manifests: &[Manifest], uploads: Option<&ReleaseStore>) -> Manifests {
     let mut loaded = Manifests::default();
     let mut origins = BTreeMap::new();
     for Manifest { setting, source } in manifests {
@@ -37,11 +42,14 @@ pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
     loaded
 }
 
-fn objects(source: &ManifestSource, uploads: &ReleaseStore) -> Result<Vec<ManifestObject>, String> {
+fn objects(
+    source: &ManifestSource,
+    uploads: Option<&ReleaseStore>,
+) -> Result<Vec<ManifestObject>, String> {
     match source {
         ManifestSource::Inline(text) => split_manifest(text),
         ManifestSource::Upload(digest) => {
-            let stored = digest.parse().ok().and_then(|digest| uploads.get(&digest));
+            let stored = digest.parse().ok().and_then(|digest| uploads?.get(&digest));
             let path = stored.and_then(|stored| stored.objects().ok()).ok_or(
                 "this node has not fetched it yet; if that lasts, repeat `musterctl config upload`",
             )?;
@@ -89,7 +97,7 @@ mod tests {
             setting: setting.to_owned(),
             source: ManifestSource::File { path: path.to_owned(), sha256: sha256.to_owned() },
         };
-        let Manifests { objects, problems } = load(
+        let Manifests { objects, problems } = load_with_uploads(
             &[
                 manifest("cannot read", Path::new("/dev/zero"), &right),
                 manifest("expected 00", file.path(), "00"),
@@ -100,7 +108,7 @@ mod tests {
                     source: ManifestSource::Upload(right.clone()),
                 },
             ],
-            &ReleaseStore::new("/nowhere".into(), 0),
+            Some(&ReleaseStore::new("/nowhere".into(), 0)),
         );
         assert_eq!((objects.len(), problems.len()), (1, 4));
         assert!(problems.iter().all(|(setting, why)| why.contains(setting)), "{problems:?}");
