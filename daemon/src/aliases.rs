@@ -57,5 +57,22 @@ pub mod controllers {
     pub use crate::raft::controllers::scrub;
     pub use crate::raft::controllers::voters;
     pub use crate::releases::controller as releases;
-    pub use crate::rollout::controller as rollout;
+
+    pub mod rollout {
+        use std::sync::Arc;
+
+        use tokio_util::sync::CancellationToken;
+
+        use crate::api::operator::OperatorContext;
+        use crate::rollout::observer::RolloutObserver;
+
+        /// Runs the controller with the operations of the operator API.
+        pub async fn run(
+            operators: Arc<OperatorContext>,
+            observer: RolloutObserver,
+            stop: CancellationToken,
+        ) {
+            crate::rollout::controller::run(operators, observer, stop).await;
+        }
+    }
 }
