@@ -1,8 +1,9 @@
 //! The source tree obeys the rules of `CONTRIBUTING.md`: no import cycles, crates in layers,
-//! references that resolve, and a contract that stays compatible.
+//! references that resolve, and a contract and public functions that stay compatible.
 
 mod contract;
 mod cycles;
+mod functions;
 mod fuzzing;
 mod layers;
 mod licences;
