@@ -18,11 +18,13 @@ line='ro rootfstype=erofs systemd.verity_root_options=panic-on-corruption panic=
 line+=' gpt quiet systemd.show_status=error systemd.import_credentials=no systemd.machine_id=firmware'
 [[ ! $emulation ]] || line+=' mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests'
 line+=${arguments:+ $arguments}
+# For init/os/src/bin/muster-initrd.rs.
+line+=${keys:+ -- muster.end}
 printf '%s\n' 'NAME="Muster OS"' ID=muster "PRETTY_NAME=\"Muster OS $version\"" "IMAGE_VERSION=\"$version\"" >os-release
 
-make_tree initrd
+make_tree initrd own-initrd
 cp os-release initrd/etc/initrd-release
-ln -s usr/lib/systemd/systemd initrd/init
+[[ $keys ]] || ln -s usr/lib/systemd/systemd initrd/init
 archive initrd | zstd -q -9 >initrd.img
 
 make_tree root own overlay

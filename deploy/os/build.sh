@@ -17,7 +17,7 @@
 #   --key FILE           sign the release with this key (default: that of deploy/package.sh)
 #   --unsigned           do not sign it; `musterctl upgrade --image FILE --sign` can
 #
-# MUSTER_BIN=DIR takes musterd, muster-init, muster-os and musterctl from DIR instead of building them.
+# MUSTER_BIN=DIR takes musterd, muster-init, muster-os, muster-initrd and musterctl from DIR instead of building them.
 set -euo pipefail
 shopt -s inherit_errexit
 umask 022
@@ -93,14 +93,17 @@ mkdir -p "$out"
 work=$(mktemp -d "$PWD/target/os/build.XXXXXX")
 trap 'rm -rf --one-file-system -- "$work"' EXIT
 own=$work/own
-mkdir -p "$own"/usr/{bin,lib/muster,share/muster,share/doc/muster/licenses} "$work"/{made,release,overlay}
+mkdir -p "$own"/usr/{bin,lib/muster,share/muster,share/doc/muster/licenses} "$work"/{made,release,overlay,own-initrd}
 for name in musterd muster-init muster-os; do strip -o "$own/usr/bin/$name" "$bin/$name"; done
 programs=(etcd etcdutl) staged=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy kubelet)
 [[ ! $kubernetes ]] ||
   programs+=("${staged[@]}" containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap)
 for name in "${programs[@]}"; do install "$components/$name" "$own/usr/lib/muster"; done
 install -D -m 0644 deploy/kubernetes/pods.conf "$own/usr/lib/systemd/system/cri-containerd-.scope.d/50-muster.conf"
-[[ ! $keys ]] || install -D -m 0644 "$keys/pcr.pub" "$own/usr/lib/muster-os/pcr.pub"
+if [[ $keys ]]; then
+  install -D -m 0644 "$keys/pcr.pub" "$own/usr/lib/muster-os/pcr.pub"
+  strip -o "$work/own-initrd/init" "$bin/muster-initrd"
+fi
 stage_extensions "$own" "$keys" "${extensions[@]}"
 [[ ! $overlay ]] || cp -a "$overlay/." "$work/overlay"
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Makes an owner's keys for Secure Boot and for the TPM's policy.
 #
-#   deploy/os/keys.sh DIR [CERTIFICATE]...
+#   deploy/os/keys.sh DIR [SHA256 | CERTIFICATE]...
 #
-# DIR must not exist. The firmware also trusts each CERTIFICATE (PEM or DER), such as the one that has signed the option
+# DIR must not exist. The firmware also trusts each Authenticode digest and each certificate (PEM or DER), for the option
 # ROMs of its cards. Then: deploy/os/build.sh --secure-boot DIR
 set -euo pipefail
 umask 077
@@ -26,7 +26,12 @@ for name in PK KEK db; do
   as_list <"$work/$name.crt" >"$work/$name.esl"
 done
 for certificate in "${@:2}"; do
-  pem=$(openssl x509 -in "$certificate" 2>/dev/null) || fail "$certificate is no certificate in PEM or DER"
+  if [[ $certificate =~ ^[0-9A-Fa-f]{64}$ ]]; then
+    # The type and the sizes of a list with one digest, and no owner.
+    printf '2616C4C14C509240ACA941F9369343284C0000000000000030000000%032d%s' 0 "${certificate^^}" | basenc -d --base16 >>"$work/db.esl"
+    continue
+  fi
+  pem=$(openssl x509 -in "$certificate" 2>/dev/null) || fail "$certificate is neither a SHA-256 digest nor a certificate in PEM or DER"
   as_list <<<"$pem" >>"$work/db.esl"
 done
 for pair in PK:PK KEK:PK db:KEK; do

@@ -14,17 +14,39 @@ is_sealed() {
   header "$1" | jq -e '[.tokens[] | select(.type == "systemd-tpm2") | [."tpm2-pcrs", .tpm2_pubkey_pcrs]] == [[[7, 12], [11]]]'
 }
 
+token() { sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml; }
+
+# Prints those of the texts that the disk of machine N has: N, texts.
+found_on() { tar -cS "$1.disk" | LC_ALL=C grep -oaF -f <(printf '%s\n' "${@:2}") | sort -u; }
+
+# Succeeds if it has none. The text that each disk has shows that the search works.
+lacks() { [[ $(found_on "$@" 'muster-os seed 1') == 'muster-os seed 1' ]] || fail "the disk has: $(found_on "$@")"; }
+
 # Succeeds if the disk of machine N has neither the token, nor a key that the running node has, nor the image key.
 has_no_secret() {
   local token key passphrase
-  token=$(sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml)
+  token=$(token)
   key=$(ctl read /var/lib/muster/etcd/tls/peer.pem -n cp-1 | sed -n '/BEGIN PRIVATE KEY/{n;p}')
   passphrase=$(header "$1" | jq -r '.tokens."8".envelope' | base64 -d | age -d -i lab/recovery.key | jq -r .passphrase)
   [[ $token && $key && $passphrase ]] || fail 'a secret to look for is unknown'
   # The stock programs open the state with the recovery key.
   partition "$1" 8 8 >state-header
   printf %s "$passphrase" | cryptsetup open --test-passphrase --key-file - state-header
-  [[ $(tar -cS "$1.disk" | LC_ALL=C grep -czaF -e "$token" -e "$key" -e "$passphrase" -e '"imageKey":"') == 0 ]]
+  lacks "$1" "$token" "$key" "$passphrase" '"imageKey":"'
+}
+
+# Succeeds if the TPM of cp-1 has measured the UKI of an image, and has left the phase that unseals.
+has_left_phase() {
+  local section pcr
+  pcr=$(printf %064d 0)
+  extend() { pcr=$({ basenc -d --base16 <<<"${pcr^^}" && openssl dgst -sha256 -binary; } | sha256sum | cut -c 1-64); }
+  tar -xf "$(built "$1" release)" os-kernel
+  for section in .linux .osrel .cmdline .initrd .uname .sbat .pcrpkey; do
+    objcopy --dump-section $section=section os-kernel copy
+    extend < <(printf '%s\0' $section) && extend <section
+  done
+  extend < <(printf enter-initrd) && extend < <(printf leave-initrd)
+  prints "^${pcr^^}" ctl read /sys/class/tpm/tpm0/pcr-sha256/11 -n cp-1
 }
 
 unlock() { musterctl os unlock "$@"; }

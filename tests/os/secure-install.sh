@@ -6,7 +6,6 @@
 . "$repository/tests/os/protection.sh"
 start_network
 musterctl init lab --control-planes 1 --encrypt
-token=$(sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml)
 refuses 'signed file for PXE' musterctl os image --from "$(built signed efi)" -o lab.efi
 from_cd() { power_on 1 -drive "if=none,id=cd,media=cdrom,format=raw,file=$1" -device ide-cd,drive=cd,bootindex=0; }
 
@@ -29,24 +28,20 @@ has_no_secret 1
 (($(du -m 1.disk | cut -f 1) < 1024))
 power_off 1
 
-say 'the firmware refuses an unsigned medium, and SMBIOS adds neither a unit nor an argument'
-unit=$(printf '%s\n' '[Unit]' DefaultDependencies=no SuccessAction=poweroff-immediate | base64 -w 0)
-wants=$(printf '%s\n' '[Unit]' Wants=intruder.service | base64 -w 0)
-smbios=(-smbios "type=11,value=io.systemd.credential.binary:systemd.extra-unit.intruder.service=$unit"
-  -smbios "type=11,value=io.systemd.credential.binary:systemd.unit-dropin.sysinit.target=$wants")
+say 'the firmware refuses an unsigned medium, and an argument from SMBIOS stops the boot'
 forget_console 1
-power_on 1 "${smbios[@]}" -smbios 'type=11,value=io.systemd.stub.kernel-cmdline-extra=systemd.import_credentials=yes' \
+power_on 1 -smbios 'type=11,value=io.systemd.stub.kernel-cmdline-extra=rdinit=/usr/lib/systemd/systemd muster.end' \
   -drive "if=none,id=cd,media=cdrom,format=raw,file=$(built first iso)" -device ide-cd,drive=cd,bootindex=0
 shows 1 'DVD-ROM.*Access Denied'
-shows 1 'state +has no usable state: its kernel has other arguments than the signed ones'
-power_off 1
+shows 1 'does not start: its kernel has other arguments than the signed ones'
+cut_power 1
 
-say 'options in a boot entry are ignored, and the TPM does not unseal after them'
+say 'a credential from SMBIOS and the options of a boot entry are ignored, and the TPM does not unseal after them'
 esp=1.disk@@$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[0].start') * 512))
 printf '%s\n' 'efi /EFI/muster/a.efi' 'options rdinit=/none' >entry
 mcopy -i "$esp" entry ::loader/entries/muster-99.conf
 forget_console 1
-power_on 1
+power_on 1 -smbios 'type=11,value=io.systemd.credential:tmpfiles.extra=w /proc/sysrq-trigger - - - - o'
 shows 1 'state +is locked: its boot had arguments'
 power_off 1
 mdel -i "$esp" ::loader/entries/muster-99.conf
@@ -78,10 +73,15 @@ eventually 60 refuses 'a signed image takes none' apply <(sed 's/^machine:/&\n  
 apply worker.yaml
 shows 2 'state +ready'
 eventually 300 prints 'worker-1 +on +LUKS2, TPM' ctl status
-[[ $(tar -cS 2.disk | LC_ALL=C grep -czaF "$token") == 0 ]]
+lacks 2 "$(token)"
+is_sealed 2
 forget_console 2
 ctl reset worker-1 --yes --watch --settle 5s --deadline 20m
 shows 2 'state +waits for a configuration'
-for number in 7 8; do [[ $(partition 2 $number 4 | LC_ALL=C grep -czaF aes-xts) == 0 ]]; done
+for number in 7 8; do
+  partition 2 $number 4 >header
+  prints ext4 blkid -p header
+  [[ $(grep -caF aes-xts header) == 0 ]]
+done
 # It has its image key again.
 eventually 60 musterctl os logs 10.99.0.12

@@ -12,11 +12,13 @@ musterctl init lab --control-planes 1 --encrypt --static 10.99.0.21
 sed -i 's|^machine:|&\n  network: {hostname: cp-1, interfaces: [{deviceSelector: {driver: virtio_net}, addresses: [10.99.0.21/24]}]}|' lab/node.yaml
 musterctl os image --config lab/node.yaml --from "$(built signed raw)" -o 1.disk
 truncate -s 8G 1.disk && mkdir 1.tpm
+[[ $(found_on 1 "$(token)") ]]
 power_on 1
 shows 1 'state +ready'
 healthy
 prints 'cp-1 +on +LUKS2, TPM' ctl status
 is_sealed 1
+has_left_phase signed
 has_no_secret 1
 refuses 'is missing, and the disk is encrypted' ctl os config -n cp-1 --dry-run --file <(sed '/systemDiskEncryption:/,+1d' lab/node.yaml)
 
@@ -70,10 +72,26 @@ power_on 2
 shows 2 'state +is locked'
 eventually 60 refuses 'not the TPM that it was sealed to' unlock 10.99.0.21 --recovery-key lab/recovery.key
 refuses 'does not have this code' unlock 10.99.0.21 --recovery-key lab/recovery.key --code <<<AAAA-AAAA-AAAA-AAAA
-code_of 2 | unlock 10.99.0.21 --recovery-key lab/recovery.key --code
+moved() { code_of 2 | unlock 10.99.0.21 --recovery-key lab/recovery.key --code --disk-of "$1"; }
+refuses 'has the disk of cp-1' moved worker-1
+moved cp-1
 shows 2 'state +ready'
 healthy
 cut_power 2
+
+say 'the same machine does not unseal for an image that the firmware starts, and whose policy another key has signed'
+cp --sparse=always 1.disk 3.disk && cp -r 1.tpm 3.tpm && cp 1.vars 3.vars
+mkdir other && tar -C other -xf "$(built other-policy release)"
+start() { sfdisk --json 3.disk | jq ".partitiontable.partitions[$1 - 1].start * 512"; }
+for place in 3:root:0 4:verity:32; do
+  IFS=: read -r number file from <<<"$place"
+  dd if="other/os-$file" of=3.disk bs=1M oflag=seek_bytes seek="$(start "$number")" conv=notrunc status=none
+  sfdisk -q --part-uuid 3.disk "$number" "$(jq -r ".rootHash[$from:$from + 32]" other/os | sed -E 's/(.{8})(.{4})(.{4})(.{4})/\1-\2-\3-\4-/')"
+done
+mcopy -o -i "3.disk@@$(start 1)" other/os-kernel ::EFI/muster/a.efi
+power_on 3
+shows 3 'state +is locked'
+cut_power 3
 
 say 'after the TPM was cleared, a wrong key changes nothing, and the right one needs no console and no context'
 "$repository/deploy/os/clear-tpm.sh" 1.tpm

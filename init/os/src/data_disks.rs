@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use muster_config::DataDisk;
+use muster_config::{DataDisk, DataPartition};
 use muster_files::PRIVATE_MODE;
 
+use crate::encryption;
 use crate::hardware::{self, Disk};
 use crate::install::is_blank;
 use crate::paths::RUN;
@@ -15,6 +16,14 @@ const PREFIX: &str = "muster-data-";
 
 /// Returns the disk, if it may be partitioned: it is empty, or all of it is Muster's. Changes nothing.
 pub(crate) fn check(wanted: &DataDisk) -> Result<Disk, String> {
+    let is_for_pods = |one: &DataPartition| one.mountpoint.starts_with("/var/mnt");
+    if encryption::is_active() && !wanted.partitions.iter().all(is_for_pods) {
+        // Whoever changes such a disk could add programs for kubelet or containerd.
+        return Err(
+            "this disk is not encrypted, so an encrypted node mounts it only below /var/mnt"
+                .to_owned(),
+        );
+    }
     let (device, shown) = (hardware::resolve(&wanted.device), wanted.device.display());
     let found = hardware::disks().into_iter().find(|disk| Path::new(&disk.path) == device);
     let disk = found.ok_or_else(|| format!("the machine has no disk {shown}"))?;

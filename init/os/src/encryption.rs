@@ -14,6 +14,7 @@ use crate::paths::{CONFIG, RUN};
 use crate::recovery::{DiskSecret, check_keys, new_passphrase};
 use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
 use crate::secure_boot;
+use crate::stored::NAME;
 use crate::tpm::{self, MachineKey};
 
 const FIELD: &str = "machine.systemDiskEncryption";
@@ -104,7 +105,8 @@ pub fn check_policy(image: &OsImage) -> Result<(), String> {
 fn secret(passphrase: String) -> DiskSecret {
     // Without that key, an admin needs the code on the console.
     let machine_key = MachineKey::load().map(|key| key.public).unwrap_or_default();
-    DiskSecret { passphrase, machine_key }
+    let name = Some(read_text(stored(NAME))).filter(|name| !name.is_empty());
+    DiskSecret { passphrase, machine_key, node: name.unwrap_or_else(|| "unnamed".to_owned()) }
 }
 
 /// The files of a configuration that is about to be encrypted, in memory.
@@ -152,13 +154,16 @@ impl NewConfig {
 /// Returns the device with the configuration's file system. An encrypted one is opened by the TPM.
 pub(crate) fn open_config(partition: &str) -> Result<String, String> {
     let volume = Volume(partition);
-    if !volume.exists() {
-        return Ok(partition.to_owned());
-    }
-    volume.header()?;
-    let Err(error) = tpm::begin_unsealing().and_then(|()| volume.unseal(CONFIG_VOLUME)) else {
+    let is_encrypted = volume.exists();
+    let unsealed =
+        is_encrypted.then(|| tpm::begin_unsealing().and_then(|()| volume.unseal(CONFIG_VOLUME)));
+    // Before any file system of this disk is read.
+    tpm::end_unsealing()?;
+    let Some(unsealed) = unsealed else { return Ok(partition.to_owned()) };
+    let Err(error) = unsealed else {
         return Ok(luks::mapped(CONFIG_VOLUME));
     };
+    volume.header()?;
     write_file(LOCKED, error, PRIVATE_MODE)?;
     let why = if !tpm::is_present() {
         "it finds no TPM"
@@ -215,7 +220,7 @@ pub fn maintain(partition: &str, keys: &[String]) -> Result<(), String> {
     }
     let secret = secret(read_text(&key_file));
     let digest = |envelope: &str| {
-        let all = serde_json::json!([keys, secret.machine_key, envelope]);
+        let all = serde_json::json!([keys, secret.machine_key, secret.node, envelope]);
         Digest::of(all.to_string().as_bytes()).to_string()
     };
     if header.envelope().is_some_and(|envelope| digest(&envelope) == read_text(stored(ENVELOPE))) {

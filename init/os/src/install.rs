@@ -18,7 +18,9 @@ use crate::paths::{CONFIG, LIVE, PARTITIONS};
 use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
 use crate::secure_boot;
 use crate::seed::{PRIVATE, Seed};
-use crate::system_disk::{CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size};
+use crate::system_disk::{
+    CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size, erase_plain_node,
+};
 
 /// Directory in memory for the files of the new disk.
 const WORK: &str = "/var/tmp/install";
@@ -148,6 +150,7 @@ pub fn install(
     if !config.install.recovery_keys.is_empty() {
         encryption::check_policy(&image)?;
         seed = make_encrypted_config(&seed, &config.install.recovery_keys)?;
+        erase_plain_node(disk)?;
         config_content = format!("Format=\nCopyBlocks={WORK}/config\n");
     }
     write_file(format!("{WORK}/seed"), seed.encode()?, PRIVATE_MODE)?;

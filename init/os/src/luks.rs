@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use muster_files::PRIVATE_MODE;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tempfile::NamedTempFile;
 
 use crate::paths::{PCR_KEY, RUN};
 use crate::run::{Attempted as _, run, write_file};
@@ -17,6 +19,9 @@ const CIPHER: &str = "aes-xts-plain64";
 
 /// Bytes before the data: both headers and the key slots.
 pub(crate) const HEADER_BYTES: u64 = 4 << 20;
+
+/// The offsets and first bytes of the two headers. Either is enough.
+const MAGICS: [(u64, [u8; 6]); 2] = [(0, *b"LUKS\xba\xbe"), (16 << 10, *b"SKUL\xba\xbe")];
 
 /// Id and type of the token with the envelope.
 const RECOVERY_TOKEN: (&str, &str) = ("8", "muster-recovery");
@@ -84,8 +89,20 @@ pub(crate) fn close(name: &str) -> Result<(), String> {
 impl Volume<'_> {
     pub(crate) fn exists(self) -> bool {
         let mut magic = [0; 6];
-        File::open(self.0).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
-            && magic == *b"LUKS\xba\xbe"
+        File::open(self.0).is_ok_and(|file| {
+            MAGICS
+                .iter()
+                .any(|(at, own)| file.read_exact_at(&mut magic, *at).is_ok() && magic == *own)
+        })
+    }
+
+    /// Returns a checked copy of the header, in memory. A forged disk could change its own after the check.
+    fn copy_header(self) -> Result<NamedTempFile, String> {
+        let copied = NamedTempFile::new_in(RUN).and_then(|mut copy| {
+            io::copy(&mut File::open(self.0)?.take(HEADER_BYTES), copy.as_file_mut()).map(|_| copy)
+        });
+        let copy = copied.cannot("read the LUKS header")?;
+        Volume(&copy.path().to_string_lossy()).header().map(|_| copy)
     }
 
     pub(crate) fn header(self) -> Result<Header, String> {
@@ -102,17 +119,16 @@ impl Volume<'_> {
 
     /// Opens it under a name, or else only checks the passphrase.
     pub(crate) fn open(self, key_file: &str, name: Option<&str>) -> Result<(), String> {
-        self.header()?;
-        let name = name.unwrap_or("--test-passphrase");
-        run(
-            "cryptsetup",
-            &["open", "--disable-external-tokens", "--key-file", key_file, self.0, name],
-        )
-        .map(drop)
+        let (copy, name) = (self.copy_header()?, name.unwrap_or("--test-passphrase"));
+        let header = format!("--header={}", copy.path().display());
+        let options = ["--disable-external-tokens", &header, "--key-file", key_file, self.0, name];
+        run("cryptsetup", &[&["open"][..], &options].concat()).map(drop)
     }
 
     pub(crate) fn unseal(self, name: &str) -> Result<(), String> {
-        let options = format!("tpm2-device={},headless=yes,tries=1", tpm::DEVICE);
+        let copy = self.copy_header()?;
+        let (device, header) = (tpm::DEVICE, copy.path().display());
+        let options = format!("tpm2-device={device},header={header},headless=yes,tries=1");
         run("systemd-cryptsetup", &["attach", name, self.0, "none", &options]).map(drop)
     }
 

@@ -21,6 +21,8 @@ pub struct DiskSecret {
     pub passphrase: String,
     /// Of [`crate::tpm::MachineKey`]; empty if the TPM gives none.
     pub machine_key: Vec<u8>,
+    /// Name of the node, so that an admin knows whose disk a machine presents.
+    pub node: String,
 }
 
 /// Omits the passphrase.
@@ -91,7 +93,11 @@ mod tests {
     #[test]
     fn only_its_keys_open_an_envelope_and_a_change_spoils_it() {
         let [first, second, other] = [(); 3].map(|()| new_key());
-        let secret = DiskSecret { passphrase: new_passphrase(), machine_key: vec![4, 1, 2] };
+        let secret = DiskSecret {
+            passphrase: new_passphrase(),
+            machine_key: vec![4, 1, 2],
+            node: "cp-1".to_owned(),
+        };
         let envelope = secret.wrap(&[first.1, second.1.clone()]).unwrap();
         let from_windows = format!("\u{feff}{}", second.0.replace('\n', "\r\n"));
         for file in [&first.0, &from_windows] {
@@ -113,7 +119,11 @@ mod tests {
 
     #[test]
     fn the_content_keeps_its_format() {
-        let secret = DiskSecret { passphrase: "ab".to_owned(), machine_key: vec![4, 1] };
+        let secret = DiskSecret {
+            passphrase: "ab".to_owned(),
+            machine_key: vec![4, 1],
+            node: "cp-1".to_owned(),
+        };
         let stored =
             muster_compat::check("node/os-disk-secret.json", &serde_json::to_vec(&secret).unwrap());
         assert_eq!(serde_json::from_slice::<DiskSecret>(&stored).unwrap(), secret);

@@ -10,7 +10,7 @@ use muster_files::PRIVATE_MODE;
 use ring::digest::{Context, SHA256};
 
 use crate::paths::RUN;
-use crate::run::{Attempted as _, read_text, run, write_file};
+use crate::run::{Attempted as _, run, write_file};
 
 const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 const DATABASES: &str = "d719b2cb-3d3a-4596-a3bc-dad00e67656f";
@@ -33,17 +33,6 @@ fn variable(name: &str, vendor: &str) -> Vec<u8> {
 pub fn is_enabled() -> bool {
     static ENABLED: LazyLock<bool> = LazyLock::new(|| variable("SecureBoot", GLOBAL) == [1]);
     *ENABLED
-}
-
-/// Refuses arguments that were added to those of a signed image. systemd-stub takes some from SMBIOS, even under Secure Boot.
-pub fn check_command_line() -> Result<(), String> {
-    let (built, booted) = (read_text("/usr/lib/muster-os/kernel"), read_text("/proc/cmdline"));
-    // The first word names the root, so the root cannot have it.
-    let built = built.lines().last().unwrap_or_default().split_whitespace();
-    if booted.split_whitespace().skip(1).eq(built) {
-        return Ok(());
-    }
-    Err("its kernel has other arguments than the signed ones; remove them from SMBIOS or from the boot entry".to_owned())
 }
 
 fn number_at(bytes: &[u8], at: usize) -> Option<usize> {

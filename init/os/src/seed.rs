@@ -72,6 +72,17 @@ impl std::fmt::Debug for Seed {
 }
 
 impl Seed {
+    /// Returns the interfaces, unless a text in them could leave its place in a file or in a file's name.
+    pub fn checked_interfaces(self) -> Option<Vec<InterfaceConfig>> {
+        let is_link = |name: &String| name.len() < 16 && name.is_ascii() && !name.contains('/');
+        let has_links =
+            |one: &InterfaceConfig| one.interface.iter().chain(one.members()).all(is_link);
+        // JSON escapes each control character.
+        let is_plain =
+            |all: &Vec<_>| serde_json::to_string(all).is_ok_and(|json| !json.contains('\\'));
+        self.interfaces.filter(|all| all.iter().all(has_links) && is_plain(all))
+    }
+
     /// Returns the two seeds of an encrypted disk: that for its partition, and the text for [`PRIVATE`].
     pub(crate) fn split(&self) -> Result<(Self, String), String> {
         let Self { operators, has_stale_operators, image_key, .. } = self.clone();

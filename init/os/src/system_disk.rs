@@ -184,6 +184,13 @@ fn mount_checked(device: &str, point: &str, options: &str) -> Result<(), String>
     mount(device, point, "ext4", options)
 }
 
+/// Overwrites what a node without encryption has left on a disk. Formatting would keep most of it.
+pub(crate) fn erase_plain_node(disk: &Disk) -> Result<(), String> {
+    let found =
+        [STATE_PARTITION, CONFIG_PARTITION].into_iter().flat_map(|name| disk.partition(name));
+    found.filter(|one| !Volume(&one.path).exists()).try_for_each(|one| zero(one, one.bytes))
+}
+
 /// Overwrites the first bytes of a partition.
 fn zero(partition: &Partition, bytes: u64) -> Result<(), String> {
     let zeroed = File::options().write(true).open(&partition.path).and_then(|file| {

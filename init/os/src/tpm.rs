@@ -2,17 +2,26 @@
 //! those of the TPM 2.0 Library specification, parts 2 and 3.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{Read as _, Write as _};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use ring::digest::{SHA256, digest};
 
-use crate::run::{Attempted as _, read_text, run};
+use crate::image::is_signed;
+use crate::run::{Attempted as _, read_text};
 
 pub(crate) const DEVICE: &str = "/dev/tpmrm0";
 
 const CREATE_PRIMARY: u32 = 0x131;
 const SIGN: u32 = 0x15D;
+const PCR_EXTEND: u32 = 0x182;
+
+/// The PCR with the UKI and the phases of its boot.
+const IMAGE_PCR: [u8; 4] = [0, 0, 0, 11];
+
+/// The start of a list with one digest, for the only bank that has a signed policy.
+const ONE_SHA256: [u8; 6] = [0, 0, 0, 1, 0, 0x0B];
 
 /// The hierarchy whose keys stay the same when the TPM is cleared.
 const ENDORSEMENT: [u8; 4] = [0x40, 0, 0, 0x0B];
@@ -42,8 +51,10 @@ pub(crate) fn has_foreign_input() -> bool {
     read_text("/sys/class/tpm/tpm0/pcr-sha256/12").contains(|digit| digit != '0')
 }
 
+/// systemd-pcrextend would do nothing without an EFI variable, which a thief can hide.
 fn enter_phase(name: &str) -> Result<(), String> {
-    run("/usr/lib/systemd/systemd-pcrextend", &["--tpm2-device", DEVICE, name]).map(drop)
+    let digests = [&ONE_SHA256[..], digest(&SHA256, name.as_bytes()).as_ref()].concat();
+    call(&mut open()?, PCR_EXTEND, IMAGE_PCR, &digests).map(drop)
 }
 
 /// Enters the only phase for which deploy/os/media.sh signs a policy.
@@ -52,15 +63,22 @@ pub(crate) fn begin_unsealing() -> Result<(), String> {
 }
 
 /// After it, nobody can unseal until the next boot. It is needed without encryption too: a thief may boot the image
-/// from a disk of their own.
+/// from a disk of their own. Further calls repeat the result.
 pub fn end_unsealing() -> Result<(), String> {
-    if is_present() { enter_phase("leave-initrd") } else { Ok(()) }
+    static ENDED: LazyLock<Result<(), String>> = LazyLock::new(|| {
+        if is_signed() && is_present() { enter_phase("leave-initrd") } else { Ok(()) }
+    });
+    ENDED.clone()
+}
+
+fn open() -> Result<File, String> {
+    File::options().read(true).write(true).open(DEVICE).cannot("open the TPM")
 }
 
 /// A key that only this TPM can sign with. It is derived anew each time.
 #[derive(Debug)]
-pub struct MachineKey<T = File> {
-    tpm: T,
+pub struct MachineKey {
+    tpm: File,
     handle: [u8; 4],
     /// The point, uncompressed.
     pub public: Vec<u8>,
@@ -68,12 +86,7 @@ pub struct MachineKey<T = File> {
 
 impl MachineKey {
     pub fn load() -> Result<Self, String> {
-        Self::derive(File::options().read(true).write(true).open(DEVICE).cannot("open the TPM")?)
-    }
-}
-
-impl<T: Read + Write> MachineKey<T> {
-    pub(crate) fn derive(mut tpm: T) -> Result<Self, String> {
+        let mut tpm = open()?;
         let public = sized(&[&TEMPLATE[..], &sized(LABEL), &sized(&[])].concat());
         // No secret before the template; no outside data and no PCRs after it.
         let parameters = [&sized(&[0; 4])[..], &public, &[0; 6]].concat();
@@ -113,7 +126,7 @@ fn two_numbers(mut bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the reply without its header.
 fn call(
-    tpm: &mut (impl Read + Write),
+    tpm: &mut File,
     command: u32,
     handle: [u8; 4],
     parameters: &[u8],

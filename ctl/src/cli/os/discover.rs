@@ -150,10 +150,10 @@ impl Render for FoundMachines {
         if self.machines.is_empty() {
             return "No machine answers on UDP port 50001. Name one behind a router: musterctl discover ADDRESS".to_owned();
         }
-        let waits = self
-            .machines
-            .iter()
-            .any(|machine| machine.maintenance.is_some() && machine.cluster.is_empty());
+        let is_new = |one: &MachineDescription| !one.state.starts_with("is locked");
+        let waits = self.machines.iter().any(|machine| {
+            machine.maintenance.as_ref().is_some_and(is_new) && machine.cluster.is_empty()
+        });
         if waits {
             "To adopt one: musterctl apply-config --nodes ADDRESS --file node.yaml".to_owned()
         } else {

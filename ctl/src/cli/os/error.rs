@@ -42,10 +42,10 @@ pub(super) enum OsError {
     #[error("cannot use {}, so nothing was sent: {why}\ntry: the private key of one in machine.systemDiskEncryption.recoveryKeys", path.display())]
     RecoveryKey { path: PathBuf, why: String },
     #[error(
-        "{0} has the disk, but not the TPM that it was sealed to, so nothing was sent; the disk may be stolen\n\
-         try: if you have moved it or replaced the TPM yourself, --code, with the code on that machine's console"
+        "{address} has the disk of {node}, but not the TPM that it was sealed to, so nothing was sent; the disk may be stolen\n\
+         try: only if you have put that disk into this machine, or replaced its TPM: --code --disk-of NODE"
     )]
-    OtherTpm(SocketAddr),
+    OtherTpm { address: SocketAddr, node: String },
     #[error("{address}: {why}")]
     Failed { address: SocketAddr, why: String },
     #[error(
@@ -63,7 +63,7 @@ impl CommandError for OsError {
             | Self::WrongCode(_)
             | Self::Refused { .. }
             | Self::RecoveryKey { .. }
-            | Self::OtherTpm(_) => ExitCode::Refused,
+            | Self::OtherTpm { .. } => ExitCode::Refused,
             Self::NoImage(_)
             | Self::Image { .. }
             | Self::Search(_)

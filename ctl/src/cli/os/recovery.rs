@@ -8,6 +8,7 @@ use muster_os::maintenance::client::MaintenanceSession;
 use muster_os::maintenance::messages::MaintenanceAction;
 use muster_os::recovery::{DiskSecret, new_key};
 use muster_pki::operator::OperatorIdentity;
+use muster_types::text::sanitize;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -77,7 +78,7 @@ impl NewRecoveryKey {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl os unlock 10.0.0.11 --recovery-key prod/recovery.key\n  \
-    musterctl os unlock 10.0.0.11 --recovery-key prod/recovery.key --code    the disk is in another machine")]
+    musterctl os unlock 10.0.0.11 --recovery-key prod/recovery.key --code --disk-of cp-1    in another machine")]
 pub(crate) struct Unlock {
     /// Address of the machine, as `musterctl discover` shows it
     #[arg(value_name = "ADDRESS", value_parser = parse_address)]
@@ -88,13 +89,17 @@ pub(crate) struct Unlock {
     /// Identify the machine by the code on its console, from standard input, in place of its TPM
     #[arg(long)]
     code: bool,
+    /// With --code: the node whose disk you expect in that machine
+    #[arg(long, value_name = "NODE", requires = "code")]
+    disk_of: Option<String>,
 }
 
 impl Unlock {
     pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let options = MachineAccessOptions { code: self.code, insecure: false };
         let machine = MaintainedMachine::of(self.address, options, OperatorIdentity::generate())?;
-        let (session, passphrase) = identify(&machine, &self.recovery_key)?;
+        let (session, passphrase) =
+            identify(&machine, &self.recovery_key, self.disk_of.as_deref())?;
         let outcome =
             machine.request_in(session, MaintenanceAction::Unlock { passphrase }, |_| Ok(()))?;
         Ok(out.show(&MachineOutcome { address: self.address.ip(), outcome })?)
@@ -105,17 +110,19 @@ impl Unlock {
 pub(super) fn identify(
     machine: &MaintainedMachine,
     key_file: &Path,
+    disk_of: Option<&str>,
 ) -> Result<(MaintenanceSession, String), CommandFailure> {
     let (keys, address) = (files::read(key_file, MAX_FILE)?, machine.address);
     let session = machine.connect()?;
-    let envelope = session.envelope().ok_or_else(|| OsError::NotLocked {
-        address,
-        state: muster_types::text::sanitize(&session.machine().state),
-    })?;
+    let envelope = session
+        .envelope()
+        .ok_or_else(|| OsError::NotLocked { address, state: sanitize(&session.machine().state) })?;
     let secret = DiskSecret::unwrap_with(envelope, &keys)
         .map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why })?;
-    if !machine.has_code() && !session.has_tpm_of(&secret) {
-        return Err(OsError::OtherTpm(address).into());
+    // A console identifies the machine, which may still present the header of another disk.
+    let is_expected = machine.has_code() && disk_of == Some(&secret.node);
+    if !is_expected && !session.has_tpm_of(&secret) {
+        return Err(OsError::OtherTpm { address, node: sanitize(&secret.node) }.into());
     }
     Ok((session, secret.passphrase))
 }

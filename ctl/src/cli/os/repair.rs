@@ -86,6 +86,9 @@ pub(crate) enum RepairCommand {
         /// File with a recovery key, if its disk is encrypted
         #[arg(long, value_name = "FILE", value_parser = parse::path)]
         recovery_key: Option<PathBuf>,
+        /// The node whose disk you expect, if the machine cannot prove its TPM
+        #[arg(long, value_name = "NODE", requires_all = ["code", "recovery_key"])]
+        disk_of: Option<String>,
     },
 }
 
@@ -116,12 +119,17 @@ impl RepairCommand {
                 confirm(yes, "its keys and data are erased", &question)?;
                 (machine, MaintenanceAction::Wipe)
             }
-            Self::RecoverAdmin { machine, public_key: key, operator: name, recovery_key } => {
+            Self::RecoverAdmin {
+                machine,
+                public_key: key,
+                operator: name,
+                recovery_key,
+                disk_of,
+            } => {
                 let machine = MaintainedMachine::new(machine.address, machine.access, context)?;
                 let (session, passphrase) = match recovery_key {
-                    Some(file) => {
-                        identify(&machine, &file).map(|(session, found)| (session, Some(found)))?
-                    }
+                    Some(file) => identify(&machine, &file, disk_of.as_deref())
+                        .map(|(session, found)| (session, Some(found)))?,
                     None => (machine.open()?, None),
                 };
                 let action = MaintenanceAction::RecoverAdmin { key, name, passphrase };

@@ -97,8 +97,11 @@ fn locked() -> (DiskAccess, DiskSecret) {
     let random = SystemRandom::new();
     let key = EcdsaKeyPair::generate_pkcs8(&ECDSA, &random).unwrap();
     let key = EcdsaKeyPair::from_pkcs8(&ECDSA, key.as_ref(), &random).unwrap();
-    let secret =
-        DiskSecret { passphrase: String::new(), machine_key: key.public_key().as_ref().to_vec() };
+    let secret = DiskSecret {
+        passphrase: String::new(),
+        machine_key: key.public_key().as_ref().to_vec(),
+        node: String::new(),
+    };
     let sign =
         Box::new(move |message: &[u8]| Some(key.sign(&random, message).ok()?.as_ref().to_vec()));
     (DiskAccess::Locked { envelope: "envelope".to_owned(), sign }, secret)

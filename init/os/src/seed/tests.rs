@@ -51,6 +51,20 @@ fn the_partition_of_an_encrypted_disk_has_no_image_key_and_admits_nobody() {
     assert_eq!(public.join("").operators, []);
 }
 
+#[test]
+fn interfaces_that_a_thief_has_written_reach_no_file() {
+    let is_taken = |json: &str| {
+        let interfaces = Some(vec![serde_json::from_str(json).unwrap()]);
+        Seed { interfaces, ..seed() }.checked_interfaces().is_some()
+    };
+    assert!(is_taken(
+        r#"{"interface": "br0", "bridge": {"interfaces": ["a"]}, "addresses": ["10.0.0.1/8"]}"#
+    ));
+    assert!(!is_taken(r#"{"interface": "br0", "bridge": {"interfaces": ["/../a"]}}"#));
+    assert!(!is_taken(r#"{"interface": "a-name-that-is-too-long"}"#));
+    assert!(!is_taken(r#"{"interface": "a", "addresses": ["10.0.0.1/8\n[Route]"]}"#));
+}
+
 proptest! {
     #[test]
     fn a_damaged_seed_is_never_read_as_another(at in 0..400_usize, byte: u8, length in 0..500_usize) {

@@ -117,7 +117,7 @@ table! {
     RECOVERY_KEYS: Vec<String> =
         Field::list("machine.systemDiskEncryption.recoveryKeys", &kinds::AGE_RECIPIENT, MAX_HOST_ITEMS, "no encryption")
         .reject_empty("needs a public key; `musterctl os recovery-key FILE` makes one")
-        .patchable(Always)
+        .patchable(ByMachine("a disk is encrypted before its node has a name; select by `mac` or `uuid` alone"))
         .disturbs(ChangeImpact::Nothing)
         .doc("Encrypts the configuration and the state on Muster OS. Each of these age keys can unlock them if the TPM refuses.")
         .note("It needs a TPM 2.0 and a signed image, and must be in a machine's first configuration. Another system refuses it.");

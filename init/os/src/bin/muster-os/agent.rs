@@ -228,7 +228,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
         check_new(&config)?;
         machine.update_seed(|seed| seed.operators = stored::admins(&config))?;
     }
-    // A patch for its name may ask for encryption only now.
+    // Its hardware may have changed since the file was stored, and with it the patches.
     protect(machine.system.as_ref(), &config)?;
     if encryption::is_state_pending() {
         return Ok(Phase::MustReboot("its state is to be encrypted".to_owned()));

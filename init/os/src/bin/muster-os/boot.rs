@@ -6,13 +6,12 @@ use std::path::Path;
 
 use muster_config::{DEFAULT_STATE_DIR, HostConfig};
 use muster_files::PRIVATE_MODE;
-use muster_os::image::is_signed;
 use muster_os::paths::{CONFIG, LIVE};
 use muster_os::run::{mount, names_in, read_text, run, settle, write_file};
 use muster_os::seed::Seed;
 use muster_os::stored::{MachineDefinition, admins, token_id};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{encryption, entries, extensions, guard, host, platform, secure_boot, tpm};
+use muster_os::{encryption, entries, extensions, guard, host, platform, tpm};
 
 use crate::console::{log, show};
 use crate::machine::{CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, now, power, run_file, store};
@@ -27,12 +26,8 @@ pub(crate) fn prepare() -> Result<(), String> {
     if !entries::is_trial_boot() {
         write_file(run_file(NO_TRIAL), "", PRIVATE_MODE)?;
     }
-    let is_genuine = if is_signed() { secure_boot::check_command_line() } else { Ok(()) };
-    let mut system =
-        if is_live() { is_genuine.map(|()| None) } else { open_disk(is_genuine).map(Some) };
-    if is_signed() {
-        system = tpm::end_unsealing().and(system);
-    }
+    let system = if is_live() { Ok(None) } else { open_disk().map(Some) };
+    let system = tpm::end_unsealing().and(system);
     let mounts = read_text("/proc/self/mounts");
     for point in
         [CONFIG, "/var"].into_iter().filter(|point| !mounts.contains(&format!(" {point} ")))
@@ -61,7 +56,7 @@ pub(crate) fn prepare() -> Result<(), String> {
     keep_journal();
     let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
     let host = config.map_or_else(
-        || HostConfig { interfaces: disk_seed().interfaces, ..HostConfig::default() },
+        || HostConfig { interfaces: disk_seed().checked_interfaces(), ..HostConfig::default() },
         |config| config.host,
     );
     extensions::prepare(&host);
@@ -81,11 +76,9 @@ fn encrypt_state(system: &SystemDisk) -> Result<(), String> {
     system.mount_state().or_else(|why| mount("tmpfs", "/var", "tmpfs", "mode=0755").and(Err(why)))
 }
 
-/// `is_genuine`: the result of the check of the kernel's arguments.
-fn open_disk(is_genuine: Result<(), String>) -> Result<SystemDisk, String> {
+fn open_disk() -> Result<SystemDisk, String> {
     let system = SystemDisk::find()?;
     system.mount_esp()?;
-    is_genuine?;
     let system = system.complete()?;
     if system.seed().must_erase {
         erase(&system)?;
