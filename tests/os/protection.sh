@@ -6,6 +6,9 @@ partition() {
   dd if="$1.disk" skip="$(sfdisk --json "$1.disk" | jq ".partitiontable.partitions[$2 - 1].start")" count=$(($3 * 2048)) status=none
 }
 
+# Prints the ESP of machine N, for mtools.
+esp() { echo "$1.disk@@$(sfdisk --json "$1.disk" | jq '.partitiontable.partitions[0].start * 512')"; }
+
 # Prints the LUKS header of the configuration of machine N.
 header() { partition "$1" 7 8 >header && cryptsetup luksDump --dump-json-metadata header; }
 
@@ -13,6 +16,8 @@ header() { partition "$1" 7 8 >header && cryptsetup luksDump --dump-json-metadat
 is_sealed() {
   header "$1" | jq -e '[.tokens[] | select(.type == "systemd-tpm2") | [."tpm2-pcrs", .tpm2_pubkey_pcrs]] == [[[7, 12], [11]]]'
 }
+
+passphrase() { header "$1" | jq -r '.tokens."8".envelope' | base64 -d | age -d -i lab/recovery.key | jq -j .passphrase; }
 
 token() { sed -n 's/^  token: "\(.*\)"/\1/p' lab/node.yaml; }
 
@@ -27,7 +32,7 @@ has_no_secret() {
   local token key passphrase
   token=$(token)
   key=$(ctl read /var/lib/muster/etcd/tls/peer.pem -n cp-1 | sed -n '/BEGIN PRIVATE KEY/{n;p}')
-  passphrase=$(header "$1" | jq -r '.tokens."8".envelope' | base64 -d | age -d -i lab/recovery.key | jq -r .passphrase)
+  passphrase=$(passphrase "$1")
   [[ $token && $key && $passphrase ]] || fail 'a secret to look for is unknown'
   # The stock programs open the state with the recovery key.
   partition "$1" 8 8 >state-header
@@ -35,18 +40,18 @@ has_no_secret() {
   lacks "$1" "$token" "$key" "$passphrase" '"imageKey":"'
 }
 
-# Succeeds if the TPM of cp-1 has measured the UKI of an image, and has left the phase that unseals.
-has_left_phase() {
-  local section pcr
+# Succeeds if the TPM of cp-1 has measured the UKI in slot a of machine 1, and then these phases.
+has_phases() {
+  local section phase pcr
   pcr=$(printf %064d 0)
   extend() { pcr=$({ basenc -d --base16 <<<"${pcr^^}" && openssl dgst -sha256 -binary; } | sha256sum | cut -c 1-64); }
-  tar -xf "$(built "$1" release)" os-kernel
+  mcopy -n -i "$(esp 1)" ::EFI/muster/a.efi os-kernel
   for section in .linux .osrel .cmdline .initrd .uname .sbat .pcrpkey; do
     objcopy --dump-section $section=section os-kernel copy
     extend < <(printf '%s\0' $section) && extend <section
   done
-  extend < <(printf enter-initrd) && extend < <(printf leave-initrd)
-  prints "^${pcr^^}" ctl read /sys/class/tpm/tpm0/pcr-sha256/11 -n cp-1
+  for phase; do extend < <(printf %s "$phase"); done
+  prints "^${pcr^^}" ctl read /sys/devices/LNXSYSTM:00/LNXSYBUS:00/MSFT0101:00/tpm/tpm0/pcr-sha256/11 -n cp-1
 }
 
 unlock() { musterctl os unlock "$@"; }

@@ -37,14 +37,13 @@ shows 1 'does not start: its kernel has other arguments than the signed ones'
 cut_power 1
 
 say 'a credential from SMBIOS and the options of a boot entry are ignored, and the TPM does not unseal after them'
-esp=1.disk@@$(($(sfdisk --json 1.disk | jq '.partitiontable.partitions[0].start') * 512))
 printf '%s\n' 'efi /EFI/muster/a.efi' 'options rdinit=/none' >entry
-mcopy -i "$esp" entry ::loader/entries/muster-99.conf
+mcopy -i "$(esp 1)" entry ::loader/entries/muster-99.conf
 forget_console 1
 power_on 1 -smbios 'type=11,value=io.systemd.credential:tmpfiles.extra=w /proc/sysrq-trigger - - - - o'
 shows 1 'state +is locked: its boot had arguments'
 power_off 1
-mdel -i "$esp" ::loader/entries/muster-99.conf
+mdel -i "$(esp 1)" ::loader/entries/muster-99.conf
 
 say 'a signed medium cannot open the disk, and adds an admin only with the recovery key'
 musterctl os image --from "$(built signed iso)" -o rescue.iso

@@ -18,7 +18,8 @@ shows 1 'state +ready'
 healthy
 prints 'cp-1 +on +LUKS2, TPM' ctl status
 is_sealed 1
-has_left_phase signed
+# This boot began without encryption, and cannot unseal either.
+has_phases leave-initrd
 has_no_secret 1
 refuses 'is missing, and the disk is encrypted' ctl os config -n cp-1 --dry-run --file <(sed '/systemDiskEncryption:/,+1d' lab/node.yaml)
 
@@ -56,14 +57,14 @@ upgrade signed-second
 runs cp-1 2
 ctl rollback --allow-outage --watch --settle 5s --deadline 20m
 runs cp-1 1
+has_phases enter-initrd leave-initrd
 
 say 'another recovery key replaces the first'
 mv lab/recovery.key first.key
 public=$(musterctl os recovery-key lab/recovery.key)
 sed -i "s/recoveryKeys: .*/recoveryKeys: [$public]/" lab/node.yaml
 ctl os config --file lab/node.yaml -n cp-1
-opens() { header 1 | jq -r '.tokens."8".envelope' | base64 -d | age -d -i lab/recovery.key; }
-eventually 120 opens
+eventually 120 passphrase 1
 power_off 1
 
 say 'in another machine the disk stays locked, and gets its key only with the code of that console'
@@ -88,9 +89,25 @@ for place in 3:root:0 4:verity:32; do
   dd if="other/os-$file" of=3.disk bs=1M oflag=seek_bytes seek="$(start "$number")" conv=notrunc status=none
   sfdisk -q --part-uuid 3.disk "$number" "$(jq -r ".rootHash[$from:$from + 32]" other/os | sed -E 's/(.{8})(.{4})(.{4})(.{4})/\1-\2-\3-\4-/')"
 done
-mcopy -o -i "3.disk@@$(start 1)" other/os-kernel ::EFI/muster/a.efi
+mcopy -o -i "$(esp 3)" other/os-kernel ::EFI/muster/a.efi
 power_on 3
 shows 3 'state +is locked'
+cut_power 3
+
+say 'a thief who damages node.yaml cannot offer another'
+cp --sparse=always 1.disk 3.disk && cp -r 1.tpm/. 3.tpm && cp 1.vars 3.vars
+# With the passphrase, only to find and change that file.
+partition 3 7 128 >config
+passphrase 3 | cryptsetup reencrypt --decrypt --batch-mode --key-file - --header plain-header --force-offline-reencrypt config
+block=$(debugfs -R 'blocks node.yaml' config 2>/dev/null | cut -d ' ' -f 1)
+size=$(dumpe2fs -h config 2>/dev/null | sed -n 's/^Block size: *//p')
+head -c 512 /dev/zero | dd of=3.disk oflag=seek_bytes seek=$(($(start 7) + (4 << 20) + block * size)) conv=notrunc status=none
+MUSTER_CONFIG=$work/thief musterctl init thief --control-planes 1 --encrypt
+mkdir volume && cp thief/node.yaml volume/user-data && touch volume/meta-data
+xorriso -report_about SORRY -as mkisofs -V cidata -J -R -o volume.iso volume 2>/dev/null
+forget_console 3
+power_on 3 -cdrom volume.iso
+shows 3 'state +waits for a configuration'
 cut_power 3
 
 say 'after the TPM was cleared, a wrong key changes nothing, and the right one needs no console and no context'

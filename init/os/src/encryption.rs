@@ -11,7 +11,7 @@ use muster_files::PRIVATE_MODE;
 use crate::image::{OsImage, running_pcr_key};
 use crate::luks::{self, Binding, Volume};
 use crate::paths::{CONFIG, RUN};
-use crate::recovery::{DiskSecret, check_keys, new_passphrase};
+use crate::recovery::{DiskSecret, check_keys, is_passphrase, new_passphrase};
 use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
 use crate::secure_boot;
 use crate::stored::NAME;
@@ -35,9 +35,16 @@ fn stored(name: &str) -> String {
     format!("{CONFIG}/{name}")
 }
 
-/// Returns true if the mounted configuration is encrypted.
+/// Returns true if the configuration is encrypted, and open. No file decides it: a thief can damage each.
 pub fn is_active() -> bool {
-    Path::new(&stored(PASSPHRASE)).exists()
+    Path::new(&luks::mapped(CONFIG_VOLUME)).exists()
+}
+
+/// Returns the path of the passphrase. A thief could make a volume for one that they have emptied.
+fn key_file() -> Result<String, String> {
+    let path = stored(PASSPHRASE);
+    let is_whole = fs::read(&path).is_ok_and(|bytes| is_passphrase(&bytes));
+    is_whole.then_some(path).ok_or_else(|| format!("its {PASSPHRASE} is damaged"))
 }
 
 /// Returns true if the machine waits for a recovery key.
@@ -114,8 +121,8 @@ fn secret(passphrase: String) -> DiskSecret {
 pub(crate) struct NewConfig(String);
 
 impl NewConfig {
-    /// Takes the files that are mounted, and a further one.
-    pub(crate) fn collect((name, text): (&str, String)) -> Result<Self, String> {
+    /// Takes the files that are mounted, and further ones.
+    pub(crate) fn collect(further: &[(&str, &str)]) -> Result<Self, String> {
         let directory = format!("{RUN}/new-config");
         fs::remove_dir_all(&directory).ok(); // that of an attempt before
         let present =
@@ -124,8 +131,9 @@ impl NewConfig {
         for name in present {
             files.push((fs::read(stored(&name)).cannot(format!("read {name}"))?, name));
         }
-        let added = [(name, text), (PASSPHRASE, new_passphrase()), (NEW_STATE, String::new())];
-        files.extend(added.map(|(name, text)| (text.into_bytes(), name.to_owned())));
+        let passphrase = new_passphrase();
+        let added = [further, &[(PASSPHRASE, &passphrase), (NEW_STATE, "")]].concat();
+        files.extend(added.into_iter().map(|(name, text)| (text.into(), name.to_owned())));
         for (bytes, name) in files {
             write_file(format!("{directory}/{name}"), bytes, PRIVATE_MODE)?;
         }
@@ -187,8 +195,7 @@ pub(crate) fn open_state(partition: &str) -> Result<String, String> {
     if !is_active() {
         return Ok(partition.to_owned());
     }
-    let (volume, key_file, device) =
-        (Volume(partition), stored(PASSPHRASE), luks::mapped(STATE_VOLUME));
+    let (volume, key_file, device) = (Volume(partition), key_file()?, luks::mapped(STATE_VOLUME));
     if is_state_pending() {
         volume.format(&key_file)?;
     }
@@ -213,7 +220,7 @@ pub fn envelope(partition: &str) -> Option<String> {
 
 /// Completes the seal of an installer, and renews the envelope for other recovery keys or another TPM.
 pub fn maintain(partition: &str, keys: &[String]) -> Result<(), String> {
-    let (volume, key_file) = (Volume(partition), stored(PASSPHRASE));
+    let (volume, key_file) = (Volume(partition), key_file()?);
     let header = volume.header()?;
     if header.has_weak_seal() {
         volume.seal(&key_file, Binding::SecureBoot)?;

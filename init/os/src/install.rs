@@ -151,7 +151,7 @@ pub fn install(
         encryption::check_policy(&image)?;
         seed = make_encrypted_config(&seed, &config.install.recovery_keys)?;
         erase_plain_node(disk)?;
-        config_content = format!("Format=\nCopyBlocks={WORK}/config\n");
+        config_content = format!("CopyBlocks={WORK}/config\n");
     }
     write_file(format!("{WORK}/seed"), seed.encode()?, PRIVATE_MODE)?;
 
@@ -166,7 +166,10 @@ pub fn install(
             "config" => config_content.clone(),
             _ => String::new(),
         };
-        let definition = read_text(Path::new(PARTITIONS).join(&name));
+        let mut definition = read_text(Path::new(PARTITIONS).join(&name));
+        if content.starts_with("CopyBlocks") {
+            definition = definition.replace("Format=ext4", "");
+        }
         write_file(
             format!("{WORK}/repart.d/{name}"),
             format!("{definition}\n{content}"),
@@ -214,7 +217,7 @@ fn make_encrypted_config(seed: &Seed, recovery_keys: &[String]) -> Result<Seed, 
         .and_then(|file| file.set_len(CONFIG_BYTES))
         .cannot("create the partition")?;
     let written =
-        NewConfig::collect((PRIVATE, private))?.write(&path, recovery_keys, Binding::ImageOnly);
+        NewConfig::collect(&[(PRIVATE, &private)])?.write(&path, recovery_keys, Binding::ImageOnly);
     encryption::close().and(written).map(|_| public)
 }
 

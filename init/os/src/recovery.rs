@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::run::Attempted as _;
 
+const PASSPHRASE_BYTES: usize = 32;
+
 /// The content of an envelope.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -33,9 +35,13 @@ impl std::fmt::Debug for DiskSecret {
 }
 
 pub(crate) fn new_passphrase() -> String {
-    let mut bytes = [0; 32];
+    let mut bytes = [0; PASSPHRASE_BYTES];
     SystemRandom::new().fill(&mut bytes).expect("the kernel has random bytes");
     HEXLOWER.encode(&bytes)
+}
+
+pub(crate) fn is_passphrase(text: &[u8]) -> bool {
+    HEXLOWER.decode(text).is_ok_and(|bytes| bytes.len() == PASSPHRASE_BYTES)
 }
 
 /// Returns a new recovery key as a file of `age-keygen`, and its public key.
@@ -115,6 +121,12 @@ mod tests {
         assert!(
             secret.wrap(&[format!("age1{}", "q".repeat(58))]).unwrap_err().contains("mistyped")
         );
+    }
+
+    #[test]
+    fn an_emptied_file_is_no_passphrase() {
+        assert!(is_passphrase(new_passphrase().as_bytes()));
+        assert!(!is_passphrase(b"") && !is_passphrase(&[0; 64]));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use muster_boot::Digest;
-use muster_config::InterfaceConfig;
+use muster_config::{HostConfig, InterfaceConfig};
 use muster_types::OperatorKey;
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,8 @@ pub struct Seed {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interfaces: Option<Vec<InterfaceConfig>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub extensions: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
 
@@ -72,30 +74,39 @@ impl std::fmt::Debug for Seed {
 }
 
 impl Seed {
-    /// Returns the interfaces, unless a text in them could leave its place in a file or in a file's name.
-    pub fn checked_interfaces(self) -> Option<Vec<InterfaceConfig>> {
+    /// Returns the settings of a locked machine. Interfaces are left out if a text could leave its place in a file or a name.
+    pub fn host_while_locked(self) -> HostConfig {
         let is_link = |name: &String| name.len() < 16 && name.is_ascii() && !name.contains('/');
         let has_links =
             |one: &InterfaceConfig| one.interface.iter().chain(one.members()).all(is_link);
         // JSON escapes each control character.
         let is_plain =
             |all: &Vec<_>| serde_json::to_string(all).is_ok_and(|json| !json.contains('\\'));
-        self.interfaces.filter(|all| all.iter().all(has_links) && is_plain(all))
+        let interfaces = self.interfaces.filter(|all| all.iter().all(has_links) && is_plain(all));
+        HostConfig { interfaces, extensions: self.extensions, ..HostConfig::default() }
     }
 
     /// Returns the two seeds of an encrypted disk: that for its partition, and the text for [`PRIVATE`].
     pub(crate) fn split(&self) -> Result<(Self, String), String> {
-        let Self { operators, has_stale_operators, image_key, .. } = self.clone();
-        let private = Self { operators, has_stale_operators, image_key, ..Self::default() };
+        let Self { operators, has_stale_operators, image_key, platform, metadata_url, .. } =
+            self.clone();
+        let private = Self {
+            operators,
+            has_stale_operators,
+            image_key,
+            platform,
+            metadata_url,
+            ..Self::default()
+        };
         let text = serde_json::to_string(&private).cannot("encode the seed")?;
         Ok((Self { image_key: None, ..self.clone() }, text))
     }
 
-    /// Reverses [`Self::split`]. Whom the machine obeys comes only from the text: a thief can change the partition.
+    /// Reverses [`Self::split`]. Whom the machine obeys, and its platform, come only from the text: a thief can change the partition.
     pub(crate) fn join(self, private: &str) -> Self {
-        let Self { operators, has_stale_operators, image_key, .. } =
+        let Self { operators, has_stale_operators, image_key, platform, metadata_url, .. } =
             serde_json::from_str(private).unwrap_or_default();
-        Self { operators, has_stale_operators, image_key, ..self }
+        Self { operators, has_stale_operators, image_key, platform, metadata_url, ..self }
     }
 
     /// Returns the whole region.

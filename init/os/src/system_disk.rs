@@ -135,10 +135,11 @@ impl SystemDisk {
         mount_checked(&device, "/var", "defaults")
     }
 
-    /// Encrypts the mounted configuration. The state follows when it is mounted next. A failure or a power cut leaves an
+    /// Encrypts the mounted configuration, with this `node.yaml`. The state follows when it is mounted next. A failure or a power cut leaves an
     /// empty configuration without encryption.
-    pub fn encrypt(&self, recovery_keys: &[String]) -> Result<(), String> {
-        let files = NewConfig::collect((PRIVATE, self.seed().split()?.1))?;
+    pub fn encrypt(&self, node_file: &str, recovery_keys: &[String]) -> Result<(), String> {
+        let (_, private) = self.seed().split()?;
+        let files = NewConfig::collect(&[(PRIVATE, &private), (stored::NODE_FILE, node_file)])?;
         let partition = self.disk.partition(CONFIG_PARTITION)?;
         run("umount", &[CONFIG])?;
         let encrypted = self.update_seed(|seed| seed.is_encrypting = true).and_then(|()| {
@@ -160,13 +161,13 @@ impl SystemDisk {
 
     /// Overwrites the configuration and the state with zeros, which are not mounted. A power cut repeats it.
     pub fn erase(&self) -> Result<(), String> {
-        self.update_seed(|seed| (seed.node_file, seed.must_erase) = (None, true))?;
         encryption::close()?;
+        self.update_seed(|seed| (seed.node_file, seed.must_erase) = (None, true))?;
         self.empty(CONFIG_PARTITION)?;
         self.empty(STATE_PARTITION)?;
         self.update_seed(|seed| {
             (seed.must_erase, seed.was_erased, seed.has_stale_operators) = (false, true, false);
-            (seed.interfaces, seed.name) = (None, None);
+            (seed.interfaces, seed.extensions, seed.name) = (None, None, None);
         })
     }
 

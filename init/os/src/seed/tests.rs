@@ -47,7 +47,11 @@ fn the_partition_of_an_encrypted_disk_has_no_image_key_and_admits_nobody() {
     assert_eq!(public.image_key, None);
     assert!(!private.contains("machine"));
     let thief = muster_types::PublicKey::from_bytes([2; 32]).into();
-    assert_eq!(Seed { operators: vec![thief], ..public.clone() }.join(&private), whole);
+    assert_eq!(
+        Seed { operators: vec![thief], platform: Some("metal".to_owned()), ..public.clone() }
+            .join(&private),
+        whole
+    );
     assert_eq!(public.join("").operators, []);
 }
 
@@ -55,7 +59,7 @@ fn the_partition_of_an_encrypted_disk_has_no_image_key_and_admits_nobody() {
 fn interfaces_that_a_thief_has_written_reach_no_file() {
     let is_taken = |json: &str| {
         let interfaces = Some(vec![serde_json::from_str(json).unwrap()]);
-        Seed { interfaces, ..seed() }.checked_interfaces().is_some()
+        Seed { interfaces, ..seed() }.host_while_locked().interfaces.is_some()
     };
     assert!(is_taken(
         r#"{"interface": "br0", "bridge": {"interfaces": ["a"]}, "addresses": ["10.0.0.1/8"]}"#

@@ -19,7 +19,7 @@ use muster_types::NodeName;
 use crate::console::{log, show};
 use crate::machine::{
     CONFIG_PROBLEM, GUARDED, Machine, Phase, Progress, Report, STORAGE_PROBLEM, check_new,
-    hand_over, installed_disk, is_live, power, protect, run_file, store,
+    hand_over, installed_disk, is_live, is_unconfigured, power, run_file, store_user_data,
 };
 use crate::{listeners, recovery};
 
@@ -67,18 +67,13 @@ pub(crate) fn run() -> Result<(), String> {
 
 /// Takes the user data of a platform, for as long as the machine has never had a configuration.
 fn follow_platform(machine: &Machine) {
-    let is_wanted = || {
-        MachineDefinition::read().is_none()
-            && !machine.seed().was_erased
-            && !run_file(STORAGE_PROBLEM).exists()
-    };
+    let is_wanted = || is_unconfigured(&machine.seed()) && !run_file(STORAGE_PROBLEM).exists();
     platform::follow(&machine.seed(), is_wanted, |offered| {
         let _progress = machine.progress();
         if !is_wanted() {
             return;
         }
-        let taken =
-            offered.and_then(|text| store(machine.system.as_ref(), &MachineDefinition::new(text)));
+        let taken = offered.and_then(|text| store_user_data(machine.system.as_ref(), text));
         if let Err(why) = taken {
             write_file(run_file(CONFIG_PROBLEM), why, PRIVATE_MODE).unwrap_or_else(|why| log(&why));
         }
@@ -229,7 +224,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
         machine.update_seed(|seed| seed.operators = stored::admins(&config))?;
     }
     // Its hardware may have changed since the file was stored, and with it the patches.
-    protect(machine.system.as_ref(), &config)?;
+    encryption::check(&config.install.recovery_keys)?;
     if encryption::is_state_pending() {
         return Ok(Phase::MustReboot("its state is to be encrypted".to_owned()));
     }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_config::{DEFAULT_STATE_DIR, HostConfig};
+use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
 use muster_os::paths::{CONFIG, LIVE};
 use muster_os::run::{mount, names_in, read_text, run, settle, write_file};
@@ -14,7 +14,10 @@ use muster_os::system_disk::SystemDisk;
 use muster_os::{encryption, entries, extensions, guard, host, platform, tpm};
 
 use crate::console::{log, show};
-use crate::machine::{CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, now, power, run_file, store};
+use crate::machine::{
+    CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, is_unconfigured, now, power, run_file, store,
+    store_user_data,
+};
 
 /// File in the run directory that stops `muster-trial.timer`.
 const NO_TRIAL: &str = "no-trial";
@@ -55,10 +58,7 @@ pub(crate) fn prepare() -> Result<(), String> {
     }
     keep_journal();
     let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
-    let host = config.map_or_else(
-        || HostConfig { interfaces: disk_seed().checked_interfaces(), ..HostConfig::default() },
-        |config| config.host,
-    );
+    let host = config.map_or_else(|| disk_seed().host_while_locked(), |config| config.host);
     extensions::prepare(&host);
     host::write_network(&host).map(drop)
 }
@@ -117,10 +117,12 @@ fn erase(system: &SystemDisk) -> Result<(), String> {
 /// Gives a machine without `node.yaml` that of its seed or of a volume.
 fn take_config(system: Option<&SystemDisk>) -> Result<(), String> {
     let seed = system.map_or_else(|| Seed::read(&Path::new(LIVE).join("seed")), SystemDisk::seed);
-    let is_wanted = MachineDefinition::read().is_none() && !seed.was_erased;
+    let is_wanted = is_unconfigured(&seed);
     let user_data = platform::prepare(&seed, is_wanted && seed.node_file.is_none())?;
-    if let Some(text) = seed.node_file.or(user_data).filter(|_| is_wanted) {
+    if let Some(text) = seed.node_file.filter(|_| is_wanted) {
         store(system, &MachineDefinition::new(text))?;
+    } else if let Some(text) = user_data {
+        store_user_data(system, text)?;
     }
     system.map_or(Ok(()), |system| system.update_seed(|seed| seed.node_file = None))
 }

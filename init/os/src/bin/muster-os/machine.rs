@@ -60,23 +60,35 @@ pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
     host::foresee_problems(&config.host).into_values().next().map_or(Ok(()), Err)
 }
 
-/// Gives the machine the encryption that a configuration asks for, or refuses that.
-pub(crate) fn protect(system: Option<&SystemDisk>, config: &NodeConfig) -> Result<(), String> {
-    let keys = &config.install.recovery_keys;
-    encryption::check(keys)?;
-    match system {
-        Some(system) if !keys.is_empty() && !encryption::is_active() => system.encrypt(keys),
-        _ => Ok(()),
-    }
-}
-
-/// Stores a configuration, but never in the clear if it asks for encryption.
+/// Stores a configuration, with the encryption that it asks for, or refuses that.
 pub(crate) fn store(
     system: Option<&SystemDisk>,
     definition: &MachineDefinition,
 ) -> Result<(), String> {
-    protect(system, &definition.config()?)?;
+    let keys = definition.config()?.install.recovery_keys;
+    encryption::check(&keys)?;
+    if let Some(system) = system.filter(|_| !keys.is_empty() && !encryption::is_active()) {
+        system.encrypt(&definition.node_file, &keys)?;
+    }
     definition.store()
+}
+
+/// Returns true if the machine takes a configuration that no operator has sent. An encrypted one never does: a thief
+/// could damage its `node.yaml`, and offer one with their own recovery key.
+pub(crate) fn is_unconfigured(seed: &Seed) -> bool {
+    MachineDefinition::read().is_none() && !seed.was_erased && !encryption::is_active()
+}
+
+/// Stores a platform's user data only if the machine can become it, so that a correction is still read.
+pub(crate) fn store_user_data(system: Option<&SystemDisk>, text: String) -> Result<(), String> {
+    let definition = MachineDefinition::new(text);
+    let mut config = definition.config()?;
+    if config.host.extensions.is_some() {
+        // Their drivers are not loaded yet.
+        (config.host.interfaces, config.host.disks) = (None, None);
+    }
+    check_new(&config)?;
+    store(system, &definition)
 }
 
 /// Makes the firmware start the node on a disk, and returns the next phase.

@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Time after which a failed update is repeated.
 const RETRY: Duration = Duration::from_mins(1);
 
-/// Follows the configuration with the envelope, and with the name and the interfaces in the seed.
+/// Follows the configuration with the envelope, and with what a locked machine needs in the seed.
 pub(crate) fn keep_current(system: &SystemDisk) {
     let mut known = None;
     loop {
@@ -44,7 +44,8 @@ pub(crate) fn keep_current(system: &SystemDisk) {
 fn update(system: &SystemDisk, definition: &MachineDefinition, name: &str) -> Result<(), String> {
     let config = definition.config()?;
     system.update_seed(|seed| {
-        (seed.interfaces, seed.name) = (config.host.interfaces, Some(name.to_owned()));
+        (seed.interfaces, seed.extensions) = (config.host.interfaces, config.host.extensions);
+        seed.name = Some(name.to_owned());
     })?;
     encryption::maintain(system.config_partition()?, &config.install.recovery_keys)
 }
