@@ -8,7 +8,7 @@ use muster_files::PRIVATE_MODE;
 
 use crate::paths::RUN;
 use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
-use crate::{data_disks, entries, hardware, network};
+use crate::{data_disks, entries, extensions, hardware, network};
 
 const NETWORK: &str = "/run/systemd/network";
 const RESOLVER: &str = "/run/systemd/resolved.conf.d/muster.conf";
@@ -31,12 +31,13 @@ pub fn network_problem(config: &HostConfig) -> Option<String> {
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// Returns the interfaces and disks that this machine cannot have. Changes nothing.
+/// Returns the interfaces, disks and extensions that this machine cannot have. Changes nothing.
 pub fn foresee_problems(config: &HostConfig) -> HostProblems {
     let disks = config.disks.iter().flatten().filter_map(|disk| {
         Some((format!("machine.disks.{}", disk.device.display()), data_disks::check(disk).err()?))
     });
-    disks.chain(network_problem(config).map(|why| ("machine.network".to_owned(), why))).collect()
+    let network = network_problem(config).map(|why| ("machine.network".to_owned(), why));
+    disks.chain(network).chain(extensions::missing(config)).collect()
 }
 
 /// Writes the files of the network, the resolver and the clock, before those services start. Returns the names of the
@@ -115,8 +116,10 @@ pub fn apply_live(config: &HostConfig) -> Result<bool, String> {
     Ok(!files.is_empty())
 }
 
-/// Loads the modules, mounts the disks and sets the proxy, before `musterd` starts. It can be repeated.
+/// Starts the extensions, loads the modules, mounts the disks and sets the proxy, before `musterd` starts. It can be
+/// repeated. The problems of extensions stop no machine, so only [`booted`] has them.
 pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
+    let extensions = Some(extensions::start(config));
     let mut problems = HostProblems::new();
     for module in config.modules.iter().flatten() {
         let words =
@@ -132,14 +135,18 @@ pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
     }
     let variables = config.env.iter().flatten().map(|(name, value)| format!("{name}='{value}'\n"));
     write_file(Path::new(RUN).join("proxy"), variables.collect::<String>(), PRIVATE_MODE)?;
-    let booted = HostConfig { kernel_args: Some(entries::booted_arguments()), ..config.clone() };
+    let kernel_args = Some(entries::booted_arguments());
+    let booted = HostConfig { kernel_args, extensions, ..config.clone() };
     let record =
         serde_json::to_vec(&(booted.at_boot(), &problems)).cannot("encode the settings")?;
     write_file(Path::new(RUN).join(BOOTED), record, PRIVATE_MODE)?;
     Ok(problems)
 }
 
-/// Returns what [`apply_at_boot`] has applied, and what it could not.
+/// Returns what [`apply_at_boot`] has applied, what it could not, and the extensions that do not work now.
 pub fn booted() -> (HostConfig, HostProblems) {
-    serde_json::from_str(&read_text(Path::new(RUN).join(BOOTED))).unwrap_or_default()
+    let (config, mut problems): (HostConfig, HostProblems) =
+        serde_json::from_str(&read_text(Path::new(RUN).join(BOOTED))).unwrap_or_default();
+    problems.extend(extensions::problems());
+    (config, problems)
 }
