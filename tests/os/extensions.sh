@@ -86,7 +86,7 @@ if grep iscsi_tcp "$(built extended files)"; then fail 'the root has it'; fi
 works() {
   prints "^$1\$" ctl read /etc/lab/version -n cp-1
   eventually 200 prints 'ip-10\.99\.0\.1:3260-iscsi-iqn.*:disk-lun-1' ctl ls /dev/disk/by-path -n cp-1
-  prints '^131072$' ctl read /sys/block/sda/size -n cp-1
+  prints ' 65536 sda$' ctl read /proc/partitions -n cp-1
 }
 # Prints the names that have logged in.
 initiators() { tgtadm --mode target --op show | awk '$1 == "Initiator:" { print $2 }' | sort -u; }
