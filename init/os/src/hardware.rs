@@ -141,6 +141,10 @@ pub fn links() -> Vec<Link> {
         let directory = Path::new("/sys/class/net").join(&name);
         let last = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
         let device = directory.join("device").canonicalize().ok()?;
+        // Azure's accelerated networking adds a device with the same address, which the synthetic one drives.
+        if resolve(&directory.join("master/device/driver")).ends_with("hv_netvsc") {
+            return None;
+        }
         // A virtio device is below the one on the bus.
         let bus_path = device.ancestors().filter_map(last).find(|name| !name.starts_with("virtio"));
         let addresses =

@@ -1,5 +1,6 @@
 //! The files on the configuration partition. It outlives the state, and every boot begins with it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +9,7 @@ use muster_config::{ConfigDocument, DEFAULT_STATE_DIR, HostConfig, NodeConfig};
 use muster_files::PRIVATE_MODE;
 use muster_pki::token::Token;
 use muster_types::{NodeName, OperatorKey, OperatorRole};
+use serde::{Deserialize, Serialize};
 
 use crate::hardware::machine_ids;
 use crate::paths::{BUNDLED, CONFIG};
@@ -26,6 +28,8 @@ pub const FAILED_ARGUMENTS: &str = "failed-arguments";
 pub const JOIN_ONLY: &str = "join-only";
 /// Key and name of a new admin, to which this machine consents.
 pub const NEW_ADMIN: &str = "new-admin";
+/// The last [`PlatformFacts`], so that a member boots without its metadata service.
+const PLATFORM_FACTS: &str = "platform.json";
 
 pub fn path(name: &str) -> PathBuf {
     Path::new(CONFIG).join(name)
@@ -38,6 +42,44 @@ pub fn write(name: &str, text: &str) -> Result<(), String> {
 /// Returns true if the node has joined a cluster.
 pub fn is_member() -> bool {
     Path::new(DEFAULT_STATE_DIR).join("membership.json").exists()
+}
+
+/// What a platform says about this machine, apart from the user data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PlatformFacts {
+    pub hostname: Option<NodeName>,
+    /// Of the Node in Kubernetes.
+    pub labels: BTreeMap<String, String>,
+    pub network: HostConfig,
+    /// Why its description of the network is unusable.
+    pub network_problem: Option<String>,
+}
+
+impl PlatformFacts {
+    pub fn read() -> Self {
+        serde_json::from_str(&read_text(path(PLATFORM_FACTS))).unwrap_or_default()
+    }
+
+    pub(crate) fn store(self) -> Result<(), String> {
+        let facts = self.replacing(Self::read(), is_member());
+        write(PLATFORM_FACTS, &serde_json::to_string(&facts).cannot("encode the metadata")?)
+    }
+
+    /// A member keeps the network that it has joined with: nothing would revert another one that cuts it off.
+    pub(crate) fn replacing(self, before: Self, is_member: bool) -> Self {
+        if is_member { Self { labels: self.labels, ..before } } else { self }
+    }
+
+    /// Returns the platform's network with each field of `own` in its place.
+    pub(crate) fn under(self, own: HostConfig, is_member: bool) -> Result<HostConfig, String> {
+        match self.network_problem {
+            Some(why) if own.interfaces.is_none() && !is_member => Err(format!(
+                "the platform's network is unusable: {why}; correct it, or set machine.network.interfaces"
+            )),
+            _ => Ok(self.network.with(own)),
+        }
+    }
 }
 
 /// All that defines this machine.
@@ -104,7 +146,8 @@ impl MachineDefinition {
         let name = self.name()?.unwrap_or_else(|| hardware_name(&machine_ids()));
         let config = self.document()?.effective(&name).map_err(|error| error.in_file(NODE_FILE))?;
         check_for_os(&config)?;
-        Ok(NodeConfig { host: config.host.clone().with(self.cluster.clone()), ..config })
+        let own = config.host.clone().with(self.cluster.clone());
+        Ok(NodeConfig { host: PlatformFacts::read().under(own, is_member())?, ..config })
     }
 }
 

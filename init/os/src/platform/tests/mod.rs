@@ -1,0 +1,5 @@
+mod documents;
+mod fixtures;
+mod fuzz;
+mod services;
+mod stand_in;
