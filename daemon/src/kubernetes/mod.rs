@@ -169,6 +169,7 @@ impl KubernetesController {
         KubernetesHost::inspect(&self.file.binaries, &self.state_dir)
             .with_cri_socket(self.file.cri_socket.clone())
             .with_etcd_version(self.etcd_version)
+            .with_labels(muster_os::platform::labels())
     }
 
     /// Starts the API endpoint and DNS in `tasks`. A node that has run Kubernetes does so first: its pods may still run.

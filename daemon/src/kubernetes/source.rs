@@ -319,9 +319,11 @@ impl SpecSource {
         let encryption_key = key.expose().parse().map_err(|error| chain(&error))?;
         let mut parameters =
             KubernetesParameters { network: self.file.network.clone(), encryption_key };
-        if parameters.network.routing == PodRouting::Auto && state.feature_level() < POD_TUNNEL {
-            parameters.network.routing = PodRouting::Direct;
-        }
+        parameters.network.routing = first_routing(
+            parameters.network.routing,
+            state.feature_level() >= POD_TUNNEL,
+            muster_os::platform::is_cloud(),
+        );
         parameters.network.has_policies_by_default = state.feature_level() >= NETWORK_POLICIES;
         let command =
             Command::EnableKubernetes(Box::new(EnableKubernetes { parameters, by: self.me }));
@@ -402,6 +404,15 @@ fn is_claimed(trust: &ClusterTrust, me: NodeId, address: IpAddr) -> bool {
     others.flat_map(|(_, peer)| &peer.addresses).any(|other| other.ip() == address)
 }
 
+/// Returns the routing that Kubernetes is enabled with. A cloud drops the addresses of pods even within a subnet.
+fn first_routing(wanted: PodRouting, has_tunnel: bool, is_cloud: bool) -> PodRouting {
+    match wanted {
+        PodRouting::Auto if !has_tunnel => PodRouting::Direct,
+        PodRouting::Auto if is_cloud => PodRouting::Vxlan,
+        _ => wanted,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use muster_state::MemberReport;
@@ -433,6 +444,14 @@ mod tests {
         let address = directory[&id(1)].addresses[0].ip();
         let trust = ClusterTrust { credentials: None, directory };
         assert!(is_claimed(&trust, id(2), address) && !is_claimed(&trust, id(1), address));
+    }
+
+    #[test]
+    fn only_auto_becomes_vxlan_on_a_cloud() {
+        use PodRouting::{Auto, Direct, Vxlan};
+        let first = |is_cloud| [Auto, Direct, Vxlan].map(|one| first_routing(one, true, is_cloud));
+        assert_eq!((first(true), first(false)), ([Vxlan, Direct, Vxlan], [Auto, Direct, Vxlan]));
+        assert_eq!(first_routing(Auto, false, true), Direct);
     }
 
     /// The bug: the subnet was agreed for good, and two of three founders never became ready.

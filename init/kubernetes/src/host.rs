@@ -1,5 +1,6 @@
 //! The paths and properties of this machine that Kubernetes depends on.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -84,6 +85,8 @@ pub struct KubernetesHost {
     pub(crate) drop_ins: Vec<String>,
     /// The resolver's configuration for pods, which cannot reach the stub of systemd-resolved.
     pub(crate) resolv_conf: &'static str,
+    /// Region, zone and instance type, as the machine's platform reports them.
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 impl KubernetesHost {
@@ -105,6 +108,7 @@ impl KubernetesHost {
             has_nftables: false,
             drop_ins: Vec::new(),
             resolv_conf: if Path::new(resolved).exists() { resolved } else { "/etc/resolv.conf" },
+            labels: BTreeMap::new(),
         }
     }
 
@@ -121,6 +125,12 @@ impl KubernetesHost {
     #[must_use]
     pub fn with_etcd_version(self, etcd_version: Option<ProgramVersion>) -> Self {
         Self { etcd_version, ..self }
+    }
+
+    /// Makes kubelet give these labels to its Node.
+    #[must_use]
+    pub fn with_labels(self, labels: BTreeMap<String, String>) -> Self {
+        Self { labels, ..self }
     }
 
     /// Returns this machine with the programs that a unit runs at the present stage of an upgrade.

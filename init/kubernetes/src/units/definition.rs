@@ -26,8 +26,8 @@ pub(super) const CIPHER_SUITES: [&str; 3] = [
 ];
 
 /// Lists to which an operator's value is appended. Another plugin must not turn `NodeRestriction` off, for example.
-const EXTENDED_FLAGS: [&str; 3] =
-    ["enable-admission-plugins", "feature-gates", "register-with-taints"];
+const EXTENDED_FLAGS: [&str; 4] =
+    ["enable-admission-plugins", "feature-gates", "node-labels", "register-with-taints"];
 
 /// The user that owns no file.
 pub(super) const UNPRIVILEGED_USER: u32 = 65_534;

@@ -93,6 +93,9 @@ fn render(unit: &mut Renderer<'_>) {
     unit.kubeconfig(&["kubeconfig"], KubeletClient);
     unit.flag("hostname-override", &spec.name);
     unit.list("node-ip", spec.addresses());
+    if !host.labels.is_empty() {
+        unit.list("node-labels", host.labels.iter().map(|(key, value)| format!("{key}={value}")));
+    }
     if spec.is_tainted {
         unit.flag("register-with-taints", format!("{STARTUP_TAINT}=:NoSchedule"));
     }

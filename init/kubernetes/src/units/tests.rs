@@ -20,7 +20,11 @@ fn rendered(spec: &NodeSpec, minor: u32) -> Vec<String> {
 }
 
 fn rendered_for_etcd(spec: &NodeSpec, minor: u32, etcd: &str) -> Vec<String> {
-    let host = KubernetesHost {
+    rendered_on(&example_host(etcd), spec, minor)
+}
+
+fn example_host(etcd: &str) -> KubernetesHost {
+    KubernetesHost {
         release: "/nowhere".into(),
         release_runtime: "/nowhere".into(),
         binaries: "/opt/kubernetes".into(),
@@ -33,10 +37,14 @@ fn rendered_for_etcd(spec: &NodeSpec, minor: u32, etcd: &str) -> Vec<String> {
         may_lower_oom_score: true,
         has_nftables: true,
         resolv_conf: "/etc/resolv.conf",
-    };
+        labels: [].into(),
+    }
+}
+
+fn rendered_on(host: &KubernetesHost, spec: &NodeSpec, minor: u32) -> Vec<String> {
     let mut lines = Vec::new();
     for unit in super::of_node(Role::ControlPlane, &spec.network) {
-        let rendered = unit.rendered(&host, spec, minor);
+        let rendered = unit.rendered(host, spec, minor);
         lines.extend(
             rendered.flags.iter().map(|(name, value)| format!("{} --{name}={value}", unit.name)),
         );
@@ -152,6 +160,17 @@ fn a_node_that_is_to_be_tainted_registers_with_a_taint() {
     assert!(rendered(&spec, 34).iter().any(|line| line == own));
     spec.flags.insert(KUBELET, [("register-with-taints".into(), "gpu=:NoExecute".into())].into());
     assert!(rendered(&spec, 34).contains(&format!("{own},gpu=:NoExecute")));
+}
+
+#[test]
+fn kubelet_has_the_labels_of_the_platform_and_those_of_the_operator() {
+    let labels =
+        [("a/region", "r"), ("a/zone", "z")].map(|(key, value)| (key.into(), value.into()));
+    let (host, mut spec) = (example_host("3.5.30").with_labels(labels.into()), NodeSpec::example());
+    let own = "kubelet --node-labels=a/region=r,a/zone=z";
+    assert!(rendered_on(&host, &spec, 34).iter().any(|line| line == own));
+    spec.flags.insert(KUBELET, [("node-labels".into(), "gpu=a".into())].into());
+    assert!(rendered_on(&host, &spec, 34).contains(&format!("{own},gpu=a")));
 }
 
 #[test]
