@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
 use muster_os::maintenance::proof::image_key;
+use muster_os::platform::{MetadataUrl, Platform};
 use muster_os::seed::Seed;
 use muster_os::stored::{check_for_os, hardware_name};
 use muster_pki::operator::OperatorIdentity;
@@ -31,7 +33,8 @@ const PLACES: [&str; 3] = [".", "dist", "/usr/share/muster"];
 #[command(after_help = "Examples:\n  \
     musterctl os image --config prod/node.yaml -o prod.iso      installs itself, then founds or joins\n  \
     musterctl os image --config prod/node.yaml --worker -o worker.raw\n  \
-    musterctl os image -o adopt.iso                             no token; then: musterctl discover")]
+    musterctl os image -o adopt.iso                             no token; then: musterctl discover\n  \
+    musterctl os image --platform aws -o aws.raw                no secret; node.yaml is the user data")]
 pub(crate) struct Image {
     /// Path of the new medium; also as -o FILE. Its ending is its format: .iso, .efi for PXE, otherwise a raw disk
     #[arg(value_name = "FILE", value_parser = parse::path)]
@@ -48,6 +51,12 @@ pub(crate) struct Image {
     /// Lifetime of that token
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "24h", requires = "worker")]
     ttl: Duration,
+    /// Where the machines get their user data, name and network [default: by the firmware's DMI data]
+    #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(Platform::ALL.map(Platform::as_str)).try_map(|name| name.parse::<Platform>()))]
+    platform: Option<Platform>,
+    /// Address of the platform's metadata service in place of the usual one, such as `http://10.0.0.1:8080`
+    #[arg(long, value_name = "URL", requires = "platform")]
+    metadata_url: Option<MetadataUrl>,
 }
 
 /// Returns the built image with this ending.
@@ -94,6 +103,12 @@ impl Image {
         api: impl FnOnce() -> Result<ApiClient, ContextError>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        if let Some((platform, _)) = self.platform.zip(self.metadata_url)
+            && !platform.is_cloud()
+        {
+            let why = format!("{platform} has no metadata service; remove --metadata-url");
+            return Err(OsError::Config(why).into());
+        }
         let ending = self.file.extension().and_then(|ending| ending.to_str());
         let ending = ending.filter(|ending| ["iso", "efi"].contains(ending)).unwrap_or("raw");
         let from = self.from.map_or_else(|| find_image(ending), Ok)?;
@@ -105,6 +120,9 @@ impl Image {
             Some(token) => for_workers(text, &token.expose()).to_string(),
             None => text.to_string(),
         });
+        let platform = self.platform.filter(|platform| *platform != Platform::Metal);
+        // Anybody on the network can fetch a file for PXE, and a platform's images are shared among its users.
+        let is_private = !self.worker && ending != "efi" && platform.is_none();
         let seed = Seed {
             node_file,
             // A configuration names its admins itself.
@@ -113,8 +131,9 @@ impl Image {
                 .filter(|_| config.is_none())
                 .map(OperatorIdentity::public_key)
                 .collect(),
-            // Anybody on the network can fetch a file for PXE.
-            image_key: operator.as_ref().filter(|_| !self.worker && ending != "efi").map(image_key),
+            image_key: operator.as_ref().filter(|_| is_private).map(image_key),
+            platform: self.platform.map(|platform| platform.to_string()),
+            metadata_url: self.metadata_url.map(|url| url.to_string()),
             ..Seed::default()
         };
         let pending = fill(&from, &self.file, &seed)?;
@@ -129,7 +148,7 @@ impl Image {
             (Some(_), true) => Secrets::WorkerToken,
             (Some(_), false) => Secrets::All,
         };
-        Ok(out.show(&Written { file: self.file, from, secrets })?)
+        Ok(out.show(&Written { file: self.file, from, secrets, platform })?)
     }
 }
 
@@ -148,11 +167,17 @@ struct Written {
     file: PathBuf,
     from: PathBuf,
     secrets: Secrets,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    platform: Option<Platform>,
 }
 
 impl Render for Written {
     fn prose(&self) -> String {
         let rest = match self.secrets {
+            Secrets::None if self.platform.is_some() => {
+                "It has no secret. Its machines take node.yaml from their user data.\n\n\
+                 Next: convert it with deploy/os/cloud.sh; docs/guide/platforms.md has the steps"
+            }
             Secrets::None => {
                 "It has no secret. Its machines obey your key, and prove themselves by the code on their consoles.\n\n\
                  Next: boot them, then musterctl discover"
