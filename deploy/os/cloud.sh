@@ -7,7 +7,7 @@
 #   aws, vmware          FILE.vmdk, stream-optimized
 #   azure                FILE.vhd, of fixed size
 #   gcp                  FILE.tar.gz, with disk.raw in it
-#   hetzner              FILE.raw.xz
+#   hetzner              FILE.raw.xz, of the image's own size: it is written over a server's disk
 #
 # GIB is the size of the disk: 8 by default, and at least. A machine grows into a larger disk at its first boot.
 set -euo pipefail
@@ -50,7 +50,7 @@ case $ending in
   vhd) qemu-img convert -f raw -O vpc -o subformat=fixed,force_size=on disk.raw new ;;
   tar.gz) tar --format=oldgnu --sparse -czf new disk.raw ;;
   # The root is compressed already, and the rest is zeros.
-  raw.xz) xz -0 -T0 <disk.raw >new ;;
+  raw.xz) xz -0 -T0 <"$raw" >new ;;
 esac
 mv -T new "$out"
 echo "Wrote $out. Next: docs/guide/platforms/$1.md"
