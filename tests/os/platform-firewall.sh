@@ -43,7 +43,7 @@ try_firewall() {
   start_namespaces
   start_process web socat -u TCP-LISTEN:80,fork,reuseaddr /dev/null
   start_process dns socat -u TCP-LISTEN:53,fork,reuseaddr /dev/null
-  start_process udp socat UDP-RECVFROM:53,bind=10.99.0.2,fork EXEC:'echo answer'
+  start_process udp socat UDP-RECVFROM:53,bind=10.99.0.2,fork PIPE
   start_process probed nsenter --net --target "$(<pod.pid)" socat -u TCP-LISTEN:80,fork /dev/null
   for to in "${closed[@]}"; do eventually 30 connects "$to" inside pod; done
   sed 's/169\.254\.169\.254/10.99.0.2/; s/168\.63\.129\.16/10.99.0.3/' "$1" | inside node nft --file -
@@ -56,7 +56,7 @@ try_firewall() {
     connects $to inside pod
     connects $to as_user
   done
-  prints answer inside pod socat -t 3 - UDP:10.99.0.2:53 <<<question
+  eventually 30 prints '^question$' inside pod sh -c 'echo question | socat -t 2 - UDP:10.99.0.2:53'
   # As a load balancer of Azure probes.
   eventually 30 connects 10.98.0.2:80,bind=10.99.0.3 command
 }
