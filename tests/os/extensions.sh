@@ -81,7 +81,7 @@ eventually 60 prints 'guest-exec.*(disabled|not allowed)' agent exec '"path": "/
 eventually 60 prints 'guest-file-open.*(disabled|not allowed)' agent file-open '"path": "/etc/hosts"'
 
 say 'open-iscsi logs in, with a module that the root lacks'
-if grep iscsi_tcp "$(built extended files)"; then fail 'the root has it'; fi
+[[ $(grep -oE 'iscsi_tcp|virtio_net' "$(built extended files)" | sort -u) == virtio_net ]]
 # Argument: the version of the extension `lab`.
 works() {
   prints "^$1\$" ctl read /etc/lab/version -n cp-1

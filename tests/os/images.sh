@@ -33,7 +33,7 @@ images_of() {
       deploy/kubernetes/prepare.sh
       image full 1 --formats raw --components target/kubernetes
       ;;&
-    secure | secure-install)
+    secure | secure-install | platforms)
       for name in owner other; do [[ -d $MUSTER_OS_IMAGES/$name ]] || deploy/os/keys.sh "$MUSTER_OS_IMAGES/$name" >/dev/null; done
       small signed 1 --secure-boot "$MUSTER_OS_IMAGES/owner" --formats raw,iso,pxe
       ;;&

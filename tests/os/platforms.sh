@@ -2,6 +2,8 @@
 # shellcheck disable=SC2154 # variables of os.sh
 # The part `platforms` of tests/os.sh. No machine gets a cloud without --metadata-url: it would ask the real address.
 
+# shellcheck source=tests/os/protection.sh
+. "$repository/tests/os/protection.sh"
 # shellcheck source=tests/os/platform-firewall.sh
 . "$repository/tests/os/platform-firewall.sh"
 start_network
@@ -66,9 +68,9 @@ cut_power 1
 
 say 'Azure: missing, oversized and malformed user data are named, and it reports ready all the same'
 export MUSTER_CONFIG=$work/cloud-contexts
-musterctl init cloud --control-planes 1 --static 10.99.0.12 --no-mdns
-musterctl os image --from "$raw" --platform azure --metadata-url http://10.99.0.1:8080 -o 2.disk
-truncate -s 8G 2.disk
+musterctl init cloud --control-planes 1 --static 10.99.0.12 --no-mdns --encrypt
+musterctl os image --from "$(built signed raw)" --platform azure --metadata-url http://10.99.0.1:8080 -o 2.disk
+truncate -s 8G 2.disk && mkdir 2.tpm
 power_on 2
 shows 2 'state +waits for the metadata service of azure: no reply from http://10\.99\.0\.1:8080'
 give() { cat >user-data.new && mv user-data.new user-data; }
@@ -84,13 +86,16 @@ token=$(awk '$1 == "token:" { gsub(/"/, "", $2); print $2 }' cloud/node.yaml)
 journal=$(musterctl os logs 10.99.0.12 --insecure)
 [[ $token && $journal == *'unknown field'* && $journal$(console 2) != *"$token"* ]]
 
-say 'corrected user data is taken without a reboot'
+say 'corrected user data is taken, and reaches the disk only encrypted'
 give <cloud/node.yaml
 shows 2 'state +ready'
 healthy
 prints '"topology.kubernetes.io/zone":"westeurope-1"' ctl read /config/platform.json -n cloud-2
 prints '^nft_reject_inet [0-9]+ [1-9]' ctl read /proc/modules -n cloud-2
-[[ $(grep -c POST requests.log) == 1 && $(grep -vc ^200 requests.log) == 0 ]]
+prints 'cloud-2 +on +LUKS2, TPM +azure' ctl status
+lacks 2 "$token"
+# One report for each boot.
+[[ $(grep -c POST requests.log) == 2 && $(grep -vc ^200 requests.log) == 0 ]]
 
 say 'its rules keep pods and users from the service, and leave DNS'
 ctl read /run/muster-os/metadata.nft -n cloud-2 >rules.nft

@@ -113,7 +113,10 @@ cut_power 3
 say 'after the TPM was cleared, a wrong key changes nothing, and the right one needs no console and no context'
 "$repository/deploy/os/clear-tpm.sh" 1.tpm
 forget_console 1
-power_on 1
+# The network of a platform does not replace its own.
+echo '{version: 1, config: [{type: nameserver, address: [10.99.0.1]}]}' >volume/network-config
+xorriso -report_about SORRY -as mkisofs -V cidata -J -R -o volume.iso volume 2>/dev/null
+power_on 1 -cdrom volume.iso
 shows 1 'state +is locked: its TPM was cleared'
 before=$(header 1)
 eventually 60 refuses 'no recovery key of this disk' unlock 10.99.0.21 --recovery-key first.key

@@ -39,7 +39,7 @@ use self::volume::{CONFIG_DRIVE, NOCLOUD};
 use crate::paths::{LIVE, is_muster_os};
 use crate::seed::Seed;
 use crate::stored::{MachineDefinition, PlatformFacts, is_member};
-use crate::{hardware, host};
+use crate::{encryption, hardware, host};
 
 /// Time for which a new machine waits for its metadata service, before it goes on without.
 const PATIENCE: Duration = Duration::from_mins(2);
@@ -52,6 +52,10 @@ pub fn prepare(seed: &Seed, wants_user_data: bool) -> Result<Option<String>, Str
     let mut state = begin(seed);
     state.hide_user_data_if(is_installed());
     state.store()?;
+    // It has its facts, and a thief of the machine must not get a volume mounted.
+    if encryption::is_active() {
+        return Ok(None);
+    }
     let read = read_local(&state, wants_user_data);
     if wants_user_data {
         return read;
@@ -73,7 +77,8 @@ pub fn follow(
         (PlatformState::read().unwrap_or_default(), PlatformFacts::read().network);
     // The maintenance mode must be reachable without DHCP too.
     if MachineDefinition::read().is_none() && network != HostConfig::default() {
-        host::apply_live(&network).map_or_else(|why| log(&why), drop);
+        host::apply_live(&network.with(seed.clone().host_while_locked()))
+            .map_or_else(|why| log(&why), drop);
     }
     let has_service = state.source == MetadataSource::Service;
     let mut service =

@@ -37,8 +37,7 @@ impl GuestInfo {
 
     /// The hypervisor answers any process of the machine, also one in a pod, and no firewall is between them.
     pub(super) fn erase_user_data(&self) -> Result<(), String> {
-        // What root cannot read, no pod can.
-        if !self.get(USER_DATA).is_ok_and(|value| value.is_some()) {
+        if self.get(USER_DATA)?.is_none() {
             return Ok(());
         }
         run(&self.program, &[&format!("info-set {USER_DATA} {ERASED}")]).map(drop)
