@@ -26,11 +26,11 @@ export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
 repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms)
 
 if [[ ${1-} == --inside ]]; then
-  work=$(mktemp -d) images=$MUSTER_OS_IMAGES
+  part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES
   export MUSTER_CONFIG=$work/contexts KUBECONFIG=$work/kubeconfig
   # shellcheck source=tests/os/lab.sh
   . tests/os/lab.sh
-  trap 'end_part $? "$2"' EXIT
+  trap 'end_part $? "$part"' EXIT
   cd "$work"
   # shellcheck source=/dev/null
   . "$repository/tests/os/$2.sh"

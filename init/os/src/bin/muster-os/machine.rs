@@ -57,7 +57,12 @@ pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
         let refusal = guard::refusal(arguments);
         refusal.map_or(Ok(()), |why| Err(format!("machine.install.extraKernelArgs: {why}")))?;
     }
-    host::foresee_problems(&config.host).into_values().next().map_or(Ok(()), Err)
+    let mut wanted = config.host.clone();
+    if is_live() && config.install.image.is_some() {
+        // They are in the image that is to be installed.
+        wanted.extensions = None;
+    }
+    host::foresee_problems(&wanted).into_values().next().map_or(Ok(()), Err)
 }
 
 /// Stores a configuration, with the encryption that it asks for, or refuses that.
