@@ -11,7 +11,8 @@ if grep -E '^-[^ ]*[sS]|/bin/(.*sh|busybox|perl|python.*|awk|login|agetty|su|sud
 fi
 
 say 'drivers, firmware and the SBOM'
-for name in igb.ko r8169.ko mlx5_core.ko nvme.ko megaraid_sas.ko hv_netvsc.ko vmxnet3.ko rtl_nic/ bnx2x/; do
+for name in igb.ko r8169.ko mlx5_core.ko nvme.ko megaraid_sas.ko hv_netvsc.ko vmxnet3.ko ena.ko gve.ko mana.ko \
+  hv_storvsc.ko vmw_pvscsi.ko rtl_nic/ bnx2x/; do
   grep -qF "/$name" "$(built full files)" || fail "the image lacks $name"
 done
 jq -e '[.components[].name] | index("systemd") and index("rustls") and index("etcd") and index("kubernetes-node")
@@ -23,6 +24,7 @@ cmp "$(built first json)" "$(built again json)"
 say 'bad input to os image'
 musterctl init lab
 refuses 'no image of Muster OS' musterctl os image --config lab/node.yaml --from lab/node.yaml -o a.raw
+refuses 'no regular file' timeout 60 musterctl os image --config lab/node.yaml --from /dev/null -o a.raw
 sed 's/^machine:/&\n  stateDir: \/srv/' lab/node.yaml >other.yaml
 refuses 'remove machine.stateDir' musterctl os image --config other.yaml --from "$(built first raw)" -o a.raw
 [[ ! -e a.raw ]]

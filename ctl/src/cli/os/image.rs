@@ -74,6 +74,9 @@ pub(crate) fn write_disk(image: &Path, disk: &Path, node_file: &str) -> Result<(
 
 fn fill(image: &Path, file: &Path, seed: &Seed) -> Result<PendingUserFile, CommandFailure> {
     let failed = |why| OsError::Image { path: image.to_owned(), why };
+    if image.exists() && !image.is_file() {
+        return Err(failed("it is no regular file".to_owned()).into());
+    }
     let from = File::open(image).map_err(|error| failed(error.to_string()))?;
     let pending = PendingUserFile::create(file)?;
     seed.copy_into_image(&from, pending.as_file()).map_err(failed)?;

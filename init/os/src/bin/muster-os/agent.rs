@@ -209,7 +209,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     platform::waits_for().map_or(Ok(()), Err)?;
     let Some(definition) = definition else {
         let problem = Some(read_text(run_file(CONFIG_PROBLEM))).filter(|why| !why.is_empty());
-        let problem = problem.map(|why| format!("; the one it was given is wrong: {why}"));
+        let problem = problem.map(|why| format!(": {why}"));
         return Err(format!("waits for a configuration{}", problem.unwrap_or_default()));
     };
     if !is_live() && definition.name()?.is_none() {
