@@ -4,7 +4,7 @@
 # started. Takes about 45 minutes after the build. Use an otherwise idle machine.
 #
 #   tests/bench.sh [--quick] [--json] [--charts DIR] [SECTION…]     tests/bench.sh --list
-#   tests/bench.sh os     only the boot of Muster OS, next to Debian's
+#   tests/bench.sh os     only the boot of Muster OS, next to Debian's; `protection`: next to Secure Boot with encryption
 #
 # The charts of docs/: tests/bench.sh --charts docs/charts
 set -euo pipefail
@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 
 ((EUID == 0)) || { echo "bench.sh: network namespaces need root" >&2; exit 1; }
 command -v cargo >/dev/null || { echo "bench.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
-[[ $* != os ]] || exec tests/bench/os.sh
+[[ $* != os && $* != protection ]] || exec tests/bench/os.sh "$1"
 # Standard output has the measurements only.
 deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps \
   busybox-static curl openssl dnsperf containernetworking-plugins catatonit tmux >&2

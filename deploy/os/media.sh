@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # variables of assemble.sh
+# shellcheck disable=SC2154,SC2034 # variables of assemble.sh
 # The UKIs, the raw disk and the ISO; sourced.
 
 signing=() policy=()

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # `tests/bench.sh os`: the time from power-on to `musterctl health`, and the memory in use. Muster OS and Debian with
 # the package take turns on the same emulated machine, with the same programs; Muster OS also with Secure Boot and
-# encryption. MUSTER_OS_IMAGES: as in tests/os.sh.
+# encryption. `protection` leaves Debian out. MUSTER_OS_IMAGES: as in tests/os.sh.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/common.sh
@@ -22,6 +22,8 @@ if [[ ${1-} != --inside ]]; then
     [[ ${MUSTER_BIN-} ]] || cargo build --locked -p musterctl
     prepare_emulation
     images_of secure-install
+  } >&2
+  [[ ${1-} == protection ]] || {
     deploy/kubernetes/prepare.sh
     MUSTER_BIN=target/emulation deploy/package.sh --fast --formats deb --components target/kubernetes --out "$work/dist" --key "$work/key"
     debian_base iptables nftables conntrack kmod procps
@@ -47,15 +49,16 @@ new_cluster() {
   musterctl context endpoints 10.99.0.11
 } &>/dev/null
 
-# Boots machine 1 four times, and prints a row for each boot. Arguments: the system's name, further options of QEMU.
+# Boots machine 1 three times, and prints a row for each boot. Arguments: the system's name, further options of QEMU.
 measure() {
   local boot from
   rm -f 1.vars
-  for boot in first later later later; do
+  for boot in first later later; do
     from=$SECONDS
     power_on 1 "${@:2}"
     eventually 1200 musterctl --timeout 2s health
     printf '| %s | %s | %d s |' "$1" $boot $((SECONDS - from))
+    awk -v ticks="$(getconf CLK_TCK)" '{ printf " %.1f s |", ($14 + $15) / ticks }' "/proc/$(<1.pid)/stat"
     sleep 15
     ctl read /proc/meminfo -n cp-1 |
       awk '/^MemTotal/ { n += $2 } /^(MemFree|Buffers|Cached|SReclaimable)/ { n -= $2 } /^Shmem:/ { n += $2 } END { printf " %d MiB |\n", n / 1024 }'
@@ -63,7 +66,7 @@ measure() {
   done
 }
 
-printf '%s\n' '| system | boot | to healthy etcd | memory in use |' '|---|---|---|---|'
+printf '%s\n' '| system | boot | to healthy etcd | CPU time of QEMU | memory in use |' '|---|---|---|---|---|'
 new_cluster
 make_disk 1 lab/node.yaml &>/dev/null
 measure 'Muster OS'
@@ -75,6 +78,7 @@ for size in 8G 2T; do
   measure "… with Secure Boot and encryption, $size"
 done
 
+[[ -d root ]] || exit 0
 # Debian is favoured: it is installed already, and needs no boot loader.
 new_cluster
 mkdir -p root/dev
