@@ -25,7 +25,7 @@ healthy
 prints 'cp-1 +on +LUKS2, TPM' ctl status
 eventually 120 is_sealed 1
 has_no_secret 1
-(($(du -m 1.disk | cut -f 1) < 1024))
+qemu-img map -U -f raw --output json 1.disk | jq -e 'map(select(.data).length) | add < 1e9'
 power_off 1
 
 say 'the firmware refuses an unsigned medium, and an argument from SMBIOS stops the boot'
