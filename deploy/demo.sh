@@ -10,7 +10,7 @@
 # --kubernetes, likewise, runs Kubernetes on four machines in namespaces instead, and opens a shell. It needs root.
 # --docker, likewise, runs Kubernetes in four containers, and adds it to your kubeconfig.
 # --os, likewise, boots Muster OS in QEMU, upgrades it, and falls back from a broken image. It needs root.
-# --os --secure also uses Secure Boot and an encrypted disk, and recovers from a cleared TPM.
+# --os --secure uses Secure Boot and an encrypted disk, upgrades, and recovers from a cleared TPM.
 #
 # MUSTER_BIN=DIR takes musterd and musterctl from DIR instead of building them.
 set -euo pipefail

@@ -37,7 +37,7 @@ script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_mem
 script install serial 'binaries kubernetes' 'the packages, and the install page in containers and a VM' tests/install.sh
 script demo-docker serial 'binaries' 'the demo with Kubernetes in Docker' 'deploy/demo.sh --docker --check'
 script demo-os serial 'binaries' 'the demo of Muster OS in QEMU: boot, upgrade, fallback' 'deploy/demo.sh --os --check'
-script demo-secure serial 'binaries' 'the same with Secure Boot and encryption, and a cleared TPM' 'deploy/demo.sh --os --secure --check'
+script demo-secure serial 'binaries' 'the demo with Secure Boot and encryption: upgrade, cleared TPM' 'deploy/demo.sh --os --secure --check'
 script os serial 'binaries' 'Muster OS on emulated machines: cluster, upgrades, installation, protection, platforms' tests/os.sh
 script docker serial 'binaries' 'local clusters in Docker: bad input, interruptions, network' tests/docker.sh
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"

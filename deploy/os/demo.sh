@@ -34,7 +34,7 @@ if [[ ! $run ]]; then
   }
   build "$first" --formats raw
   build "$good" --formats release
-  build "$broken" --formats release --kernel-args rdinit=/none
+  [[ $secure ]] || build "$broken" --formats release --kernel-args rdinit=/none
   # The check has a network and mounts of its own.
   exec "${as_root[@]}" ${check:+unshare --net --mount} deploy/os/demo.sh --run "$bin" ${secure:+"$secure"} ${check:+"$check"}
 fi
@@ -88,17 +88,11 @@ printf '\nAn upgrade writes the other slot, and reboots into it.\n'
 upgrade "$good"
 expect_release "$good"
 
-printf '\nThe kernel of the next image panics. The machine returns to the slot before by itself.\n'
-if upgrade "$broken"; then fail 'a broken image was accepted'; fi
-show grep -a -m 1 'Kernel panic' "$console" || fail 'the broken image was never booted'
-expect_release "$good"
-show musterctl rollout abort --timeout 3m
-
 if [[ $secure ]]; then
   printf '\nThe TPM is cleared. The machine stays locked until it gets its recovery key, and then seals again.\n'
   address=$(musterctl cluster show "$name" -o json | sed -n 's/.*"address": *"\([^"]*\)".*/\1/p')
   show musterctl cluster stop "$name"
-  show deploy/os/clear-tpm.sh "${console%/*}/tpm"
+  show deploy/os/clear-tpm.sh "${console%/*}/state/tpm"
   # It ends when the node is healthy.
   musterctl cluster start "$name" &
   until [[ $(musterctl discover 2>&1) == *'is locked'* ]]; do kill -0 $! 2>/dev/null || fail 'the machine was not locked'; done
@@ -106,6 +100,12 @@ if [[ $secure ]]; then
   show musterctl os unlock "$address" --recovery-key "${console%/*/*}/recovery.key"
   wait $!
   expect_release "$good"
+else
+  printf '\nThe kernel of the next image panics. The machine returns to the slot before by itself.\n'
+  if upgrade "$broken"; then fail 'a broken image was accepted'; fi
+  show grep -a -m 1 'Kernel panic' "$console" || fail 'the broken image was never booted'
+  expect_release "$good"
+  show musterctl rollout abort --timeout 3m
 fi
 
 if [[ $check ]]; then

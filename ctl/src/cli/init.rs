@@ -13,10 +13,12 @@ use zeroize::Zeroizing;
 
 use super::context::report_context_switch;
 use super::failure::{CommandError, CommandFailure, ExitCode};
-use super::os::{RECOVERY_KEY, add_encryption};
+use super::os::add_encryption;
 use super::parse;
 use super::release_keys::{NewReleaseKeys, ReleaseKeyChoice, ReleaseKeysError};
-use crate::context::{ContextError, ContextFile, ContextStore, RELEASE_KEY, new_files};
+use crate::context::{
+    ContextError, ContextFile, ContextStore, RECOVERY_KEY, RELEASE_KEY, new_files,
+};
 use crate::files::{self, FileError};
 use crate::output::{Printer, Render, print_notice};
 

@@ -31,6 +31,9 @@ const FILE: &str = "context.yaml";
 const KEY: &str = "operator.key";
 const CERTIFICATE: &str = "operator.crt";
 pub(crate) const RELEASE_KEY: &str = "release.key";
+
+/// File beside a new `node.yaml` with the key that unlocks encrypted disks.
+pub(crate) const RECOVERY_KEY: &str = "recovery.key";
 const TOKEN: &str = "token";
 const AUTHORITIES: &str = "authorities.pem";
 

@@ -19,10 +19,10 @@ use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
 use crate::cli::failure::CommandFailure;
 use crate::cli::init::{InitError, NewCluster};
-use crate::cli::os::{RECOVERY_KEY, add_encryption, find_image, write_disk};
+use crate::cli::os::{add_encryption, find_image, write_disk};
 use crate::cli::{kubeconfig, parse};
 use crate::client::{ApiClient, CALL_TIMEOUT};
-use crate::context::ContextStore;
+use crate::context::{ContextStore, RECOVERY_KEY};
 use crate::files::{self, FileError};
 use crate::local::{
     AddressBlock, Bridge, ClusterRecord, DockerEngine, DockerOptions, DockerRecord, Firmware,

@@ -15,7 +15,7 @@ pub(crate) use self::adopt::Adopt;
 pub(crate) use self::discover::{Discover, find_endpoints};
 pub(crate) use self::image::{find_image, write_disk};
 pub(crate) use self::machine::{MachineAccessOptions, is_in_maintenance};
-pub(crate) use self::recovery::{RECOVERY_KEY, add_encryption};
+pub(crate) use self::recovery::add_encryption;
 use super::failure::CommandFailure;
 use crate::client::ApiClient;
 use crate::context::ContextError;

@@ -16,11 +16,9 @@ use super::error::OsError;
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
+use crate::context::RECOVERY_KEY;
 use crate::files;
 use crate::output::{Printer, Render};
-
-/// Name of the key beside a new `node.yaml`.
-pub(crate) const RECOVERY_KEY: &str = "recovery.key";
 
 /// Bytes of a file with keys.
 const MAX_FILE: usize = 64 << 10;
