@@ -49,7 +49,8 @@ impl RaftGroup {
         let state = self.state();
         if !self.is_leader() {
             let told = self.leaders_time.borrow().and_then(|time| time.at(Instant::now()));
-            return told.unwrap_or_else(|| clock::cluster_now(&state));
+            // The leader samples it at each heartbeat, so a command may already have a later stamp.
+            return told.map_or_else(|| clock::cluster_now(&state), |told| told.max(state.now()));
         }
         self.agreed_time_by(&self.channels.acknowledgements.borrow()).unwrap_or(state.now())
     }

@@ -233,8 +233,9 @@ fn an_updater_without_permission_loses_the_slot_at_its_deadline() {
             Ok(status)
         })?;
         ensure!(ended["rollout"]["nodes"][0]["progress"] == "failed", "{ended}");
+        // At once: the time that the leader has told this node may still be from before the step of the clocks.
         let (status, answer) = ask_fleet_lock(&cluster, "cp-1", "pre-reboot")?;
-        ensure!(status == "409" && answer.contains("may try again in"), "{status} {answer}");
+        ensure!(status == "409" && answer.contains("may try again in"), "again: {status} {answer}");
         cluster.run("restart etcd -n cp-3 --settle 1s --watch")?.success()?;
         set_clocks(&cluster, 42)?;
         until_allowed(&cluster, "cp-1", "pre-reboot")
