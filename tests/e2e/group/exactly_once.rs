@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use muster_messages::operator::disruption::{Kind, RestartUnit};
-use muster_messages::operator::{Disruption, StartRolloutRequest};
+use muster_messages::operator::{Disruption, EtcdDefragRequest, StartRolloutRequest};
 use muster_tests::checker::invariants;
 use muster_tests::checker::lost_replies::LostReplies;
 use muster_tests::cluster::eventually;
@@ -13,7 +13,7 @@ use muster_tests::ctl::output_of;
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, scenario};
-use muster_types::wire::REQUEST_ID_METADATA;
+use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
 
 #[test]
 fn a_repeated_request_gets_its_first_reply_from_another_node_after_a_restart() {
@@ -55,6 +55,38 @@ fn a_rollout_without_a_nonce_starts_once_for_a_request_id() {
         let first = start("cp-1")?;
         cluster.run("rollout abort --force")?.success()?;
         ensure!(start("cp-2")? == first, "a second rollout has started");
+        Ok(())
+    });
+}
+
+/// The bug: a node that had the claim of an attempt, and not yet its result, said that the outcome is unknown.
+#[test]
+fn attempts_that_follow_each_other_closely_get_the_result_of_the_first() {
+    scenario("close-attempts", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let credentials = OperatorCredentials::of(&cluster)?;
+        let defragment = |target: &str| {
+            inside(&cluster.operator, async || {
+                let mut attempts = Vec::new();
+                for node in cluster.nodes.values() {
+                    let mut client = credentials.connect(node.host.address()).await?;
+                    let mut request = tonic::Request::new(EtcdDefragRequest {});
+                    request.metadata_mut().insert(REQUEST_ID_METADATA, 1.into());
+                    request.metadata_mut().insert(NODE_METADATA, target.parse()?);
+                    attempts.push(async move { client.etcd_defrag(request).await });
+                }
+                Ok(futures::future::join_all(attempts).await)
+            })
+        };
+        for refused in defragment("nobody")? {
+            let code = refused.as_ref().err().map(tonic::Status::code);
+            ensure!(code == Some(tonic::Code::NotFound), "{refused:?}");
+        }
+        let replies = defragment("cp-1")?.into_iter().map(|reply| Ok(reply?.into_inner()));
+        let replies = replies.collect::<Result<Vec<_>>>()?;
+        ensure!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
         Ok(())
     });
 }

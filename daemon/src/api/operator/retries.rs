@@ -15,7 +15,7 @@ use muster_types::error::chain;
 use muster_types::wire::{NODE_METADATA, NOT_BEGUN_METADATA, REQUEST_ID_METADATA};
 use prost::Message;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tracing::debug;
@@ -28,6 +28,9 @@ const MAX_ID: usize = 128;
 
 /// Time for which a reply waits until the group has it. The change is made, so the record may also follow.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time for which an attempt waits for an earlier one. That may still run, or its result is on its way to this node.
+const EARLIER_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The way in which a call makes its change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,7 +152,7 @@ impl OperatorContext {
         let (Some(id), Some(effect)) = (caller.request, effect) else {
             return handler.await;
         };
-        let claim = self.begin_attempt(id, effect).await;
+        let claim = self.begin_attempt(id, effect, caller.shorten(EARLIER_RESULT_TIMEOUT)).await;
         if let Some(first) = self.result_of(id) {
             return first_reply(first, None);
         }
@@ -193,6 +196,7 @@ impl OperatorContext {
         &self,
         id: RequestId,
         effect: Effect,
+        patience: Duration,
     ) -> BoxFuture<'_, Result<Option<RequestId>, Status>> {
         Box::pin(async move {
             if self.group.state().feature_level() < REQUEST_IDS || self.result_of(id).is_some() {
@@ -201,14 +205,15 @@ impl OperatorContext {
             match effect {
                 Effect::Command | Effect::ByHandler => Ok(None),
                 Effect::Steps => self.before_change().await.map(|_| None),
-                Effect::Action => self.claim(id).await.map(Some),
+                Effect::Action => self.claim(id, patience).await.map(Some),
             }
         })
     }
 
     /// Claims an action. A claim is a result whose reply is the id of the attempt. A result under that id
     /// is its failure. Unless that is [uncertain](uncertain_failure), the next attempt takes the next turn.
-    async fn claim(&self, id: RequestId) -> Result<RequestId, Status> {
+    async fn claim(&self, id: RequestId, patience: Duration) -> Result<RequestId, Status> {
+        let deadline = Instant::now() + patience;
         let own = RequestId(rand::random(), rand::random());
         let mut turn = id.step(0);
         loop {
@@ -228,6 +233,11 @@ impl OperatorContext {
             if holder == Some(own) {
                 return Ok(own);
             }
+            let mut states = self.group.watch_state();
+            let has_ended = states.wait_for(|state| {
+                holder.into_iter().chain([id]).any(|one| state.request_result(one).is_some())
+            });
+            timeout_at(deadline, has_ended).await.ok();
             let failure = holder.and_then(|holder| self.result_of(holder)).ok_or_else(|| {
                 Status::unavailable("an earlier attempt of this call has begun, and has no result yet; see `musterctl audit`")
             })?;
