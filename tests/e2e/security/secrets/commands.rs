@@ -47,7 +47,7 @@ const LOCAL: &[(&str, &[i32])] = &[
         &[4],
     ),
     ("os recovery-key DIR/recovery-FORM", &[0]),
-    ("os unlock 127.0.0.1:1 --recovery-key DIR/token", &[4]),
+    ("os unlock 127.0.0.1:1 --recovery-key DIR/recovery-FORM", &[4]),
     ("os unblock 127.0.0.1:1 --yes", &[4]),
     ("os backup 127.0.0.1:1 DIR/backup-FORM", &[4]),
     ("discover 127.0.0.1:1", &[0]),
