@@ -1,7 +1,8 @@
 //! The seed: a region of fixed size in each medium and on each system disk, with what a machine knows before it has a
 //! file system. It is found by its first bytes, so one code fills a disk image, an ISO and a PXE file.
 //!
-//! Format: [`MAGIC`], the length of the JSON in 8 decimal digits, its BLAKE3 digest in hexadecimal, the JSON, zeros.
+//! Format: [`MAGIC`], the length of the JSON in 8 decimal digits, its BLAKE3 digest in hexadecimal, the JSON, zeros. While
+//! the first half is overwritten, the second half has a copy.
 
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,9 @@ pub const SIZE: usize = 1 << 20;
 
 /// File of an encrypted configuration with the part that a thief must neither read nor change.
 pub(crate) const PRIVATE: &str = "seed.json";
+
+/// Offset of the copy, and so the size of the largest seed.
+const HALF: usize = SIZE / 2;
 
 const MAGIC: &[u8] = b"muster-os seed 1";
 const LENGTH_DIGITS: usize = 8;
@@ -99,7 +103,9 @@ impl Seed {
             ..Self::default()
         };
         let text = serde_json::to_string(&private).cannot("encode the seed")?;
-        Ok((Self { image_key: None, ..self.clone() }, text))
+        // It outlives the erasure of that text.
+        let image_key = private.image_key.filter(|_| self.must_erase);
+        Ok((Self { image_key, ..self.clone() }, text))
     }
 
     /// Reverses [`Self::split`]. Whom the machine obeys, and its platform, come only from the text: a thief can change the partition.
@@ -114,8 +120,8 @@ impl Seed {
         let json = serde_json::to_vec(self).cannot("encode the seed")?;
         let head = format!("{:0LENGTH_DIGITS$}{}", json.len(), Digest::of(&json));
         let mut region = [MAGIC, head.as_bytes(), &json].concat();
-        if region.len() > SIZE {
-            return Err(format!("the configuration needs more than the {SIZE} bytes of the seed"));
+        if region.len() > HALF {
+            return Err(format!("the configuration needs more than the {HALF} bytes of the seed"));
         }
         region.resize(SIZE, 0);
         Ok(region)
@@ -134,24 +140,36 @@ impl Seed {
         serde_json::from_slice(json).ok().filter(|_| is_whole)
     }
 
-    fn read_at(file: &File, offset: u64) -> Option<Self> {
-        let mut region = vec![0; SIZE];
-        file.read_exact_at(&mut region, offset).ok()?;
-        Self::decode(&region)
+    /// Reads a whole region, or the copy that an interrupted write has left in it.
+    fn recover(region: &[u8]) -> Option<Self> {
+        Self::decode(region).or_else(|| Self::decode(region.get(HALF..)?))
+    }
+
+    /// Returns the offsets and bytes that replace `old`, in order. Whichever is torn, one seed stays whole.
+    fn writes(&self, old: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, String> {
+        let mut seed = self.encode()?;
+        let zeros = seed.split_off(HALF);
+        // Otherwise the second half may have the only one.
+        let copy = Self::decode(old).map(|_| (HALF as u64, seed.clone()));
+        Ok(copy.into_iter().chain([(0, seed), (HALF as u64, zeros)]).collect())
     }
 
     /// Reads a partition or a file. A damaged seed is an empty one, which leaves the code of the console.
     pub fn read(path: &Path) -> Self {
-        File::open(path).ok().and_then(|file| Self::read_at(&file, 0)).unwrap_or_default()
+        File::open(path)
+            .ok()
+            .and_then(|file| Self::recover(&region_at(&file, 0)))
+            .unwrap_or_default()
     }
 
     /// Overwrites the region in a partition.
     pub fn write(&self, path: &Path) -> Result<(), String> {
-        let region = self.encode()?;
-        let opened = File::options().write(true).create(true).truncate(false).open(path);
-        let written =
-            opened.and_then(|file| file.write_all_at(&region, 0).and_then(|()| file.sync_all()));
-        written.cannot(format!("write {}", path.display()))
+        let what = format!("write {}", path.display());
+        let opened = File::options().read(true).write(true).create(true).truncate(false).open(path);
+        let file = opened.cannot(&what)?;
+        self.writes(&region_at(&file, 0))?.into_iter().try_for_each(|(offset, bytes)| {
+            file.write_all_at(&bytes, offset).and_then(|()| file.sync_all()).cannot(&what)
+        })
     }
 
     /// Copies an image into an empty file, with holes for its zeros, and with this seed in place of its own.
@@ -173,10 +191,16 @@ impl Seed {
             }
             offset = data + PIECE as u64;
         }
-        found.retain(|at| Self::read_at(from, *at).is_some());
+        found.retain(|at| Self::decode(&region_at(from, *at)).is_some());
         let [at] = found[..] else {
             return Err("it is no image of Muster OS, is compressed or incomplete, or is a signed file for PXE, which takes no additions".to_owned());
         };
         to.set_len(length).and_then(|()| to.write_all_at(&region, at)).cannot("write the image")
     }
+}
+
+/// Returns the region at an offset; nothing if the file has no whole one there.
+fn region_at(file: &File, offset: u64) -> Vec<u8> {
+    let mut region = vec![0; SIZE];
+    file.read_exact_at(&mut region, offset).map(|()| region).unwrap_or_default()
 }

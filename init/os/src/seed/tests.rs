@@ -53,6 +53,8 @@ fn the_partition_of_an_encrypted_disk_has_no_image_key_and_admits_nobody() {
         whole
     );
     assert_eq!(public.join("").operators, []);
+    let (erased, _) = Seed { must_erase: true, ..whole.clone() }.split().unwrap();
+    assert_eq!(erased.image_key, whole.image_key, "the erasure takes the private part away");
 }
 
 #[test]
@@ -67,6 +69,40 @@ fn interfaces_that_a_thief_has_written_reach_no_file() {
     assert!(!is_taken(r#"{"interface": "br0", "bridge": {"interfaces": ["/../a"]}}"#));
     assert!(!is_taken(r#"{"interface": "a-name-that-is-too-long"}"#));
     assert!(!is_taken(r#"{"interface": "a", "addresses": ["10.0.0.1/8\n[Route]"]}"#));
+}
+
+#[test]
+fn a_written_seed_leaves_nothing_of_the_one_before() {
+    let (file, plain) = (tempfile::NamedTempFile::new().unwrap(), Seed::default());
+    for seed in [seed(), seed(), plain.clone()] {
+        seed.write(file.path()).unwrap();
+        assert_eq!(Seed::read(file.path()), seed);
+    }
+    assert!(std::fs::read(file.path()).unwrap() == plain.encode().unwrap());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// A cut is the number of whole writes, and the first sectors of the next one that reach the disk.
+    #[test]
+    fn power_cuts_leave_the_old_seed_or_the_new_one(cuts in prop::collection::vec((0..3_usize, any::<[bool; 6]>()), 1..4)) {
+        let numbered = |n: usize| Seed { node_file: Some(n.to_string().repeat(2_000)), ..seed() };
+        let mut region = numbered(0).encode().unwrap();
+        for (n, (whole, sectors)) in (1..).zip(cuts) {
+            let (old, new) = (Seed::recover(&region), numbered(n));
+            for (index, (offset, bytes)) in new.writes(&region).unwrap().into_iter().enumerate() {
+                let on_disk = region[usize::try_from(offset).unwrap()..].chunks_mut(512);
+                for (sector, (to, from)) in on_disk.zip(bytes.chunks(512)).enumerate() {
+                    if index < whole || index == whole && sectors.get(sector) == Some(&true) {
+                        to.copy_from_slice(from);
+                    }
+                }
+            }
+            let read = Seed::recover(&region);
+            prop_assert!(read == old || read == Some(new));
+        }
+    }
 }
 
 proptest! {

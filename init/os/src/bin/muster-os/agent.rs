@@ -225,7 +225,8 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     }
     // Its hardware may have changed since the file was stored, and with it the patches.
     encryption::check(&config.install.recovery_keys)?;
-    if encryption::is_state_pending() {
+    // The next boot starts over while that mark is there, and would take the passphrase from a node that has run.
+    if encryption::is_state_pending() || machine.seed().is_encrypting {
         return Ok(Phase::MustReboot("its state is to be encrypted".to_owned()));
     }
     match &machine.system {

@@ -76,14 +76,21 @@ fn encrypt_state(system: &SystemDisk) -> Result<(), String> {
     system.mount_state().or_else(|why| mount("tmpfs", "/var", "tmpfs", "mode=0755").and(Err(why)))
 }
 
-fn open_disk() -> Result<SystemDisk, String> {
-    let system = SystemDisk::find()?;
-    system.mount_esp()?;
+fn open_config(system: SystemDisk) -> Result<SystemDisk, String> {
     let system = system.complete()?;
     if system.seed().must_erase {
         erase(&system)?;
     }
-    system.mount_config()?;
+    system.mount_config().map(|()| system)
+}
+
+fn open_disk() -> Result<SystemDisk, String> {
+    let found = SystemDisk::find()?;
+    let system = open_config(found.clone());
+    // A thief can write the ESP, so it is read only when the TPM unseals no more. A locked machine needs it too.
+    tpm::end_unsealing()?;
+    found.mount_esp()?;
+    let system = system?;
     system.mount_state()?;
     // `musterd` has left this order: daemon/src/membership/node_reset.rs.
     if let Ok(order) = fs::read_to_string(Path::new(DEFAULT_STATE_DIR).join("reset")) {
@@ -95,10 +102,8 @@ fn open_disk() -> Result<SystemDisk, String> {
         if let Some(config) = config.filter(|_| system.seed().has_stale_operators) {
             system.update_seed(|seed| seed.operators = admins(&config))?;
         }
-        let image_key = system.seed().image_key;
         run("umount", &[CONFIG, "/var"])?;
         erase(&system)?;
-        system.update_seed(|seed| seed.image_key = image_key)?;
         if order.starts_with("poweroff") {
             power("poweroff")?;
         }
