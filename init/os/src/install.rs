@@ -19,7 +19,7 @@ use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
 use crate::secure_boot;
 use crate::seed::{PRIVATE, Seed};
 use crate::system_disk::{
-    CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size, erase_plain_node,
+    CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size, erase_unless_encrypted,
 };
 
 /// Directory in memory for the files of the new disk.
@@ -150,7 +150,9 @@ pub fn install(
     if !config.install.recovery_keys.is_empty() {
         encryption::check_policy(&image)?;
         seed = make_encrypted_config(&seed, &config.install.recovery_keys)?;
-        erase_plain_node(disk)?;
+        if config.install.wipe {
+            erase_unless_encrypted(disk)?;
+        }
         config_content = format!("CopyBlocks={WORK}/config\n");
     }
     write_file(format!("{WORK}/seed"), seed.encode()?, PRIVATE_MODE)?;

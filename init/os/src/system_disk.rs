@@ -143,7 +143,7 @@ impl SystemDisk {
         let partition = self.disk.partition(CONFIG_PARTITION)?;
         run("umount", &[CONFIG])?;
         let encrypted = self.update_seed(|seed| seed.is_encrypting = true).and_then(|()| {
-            zero(partition, partition.bytes)?;
+            zero(&partition.path, partition.bytes)?;
             let device = files.write(&partition.path, recovery_keys, Binding::SecureBoot)?;
             mount(&device, CONFIG, "ext4", CONFIG_OPTIONS)
         });
@@ -175,7 +175,7 @@ impl SystemDisk {
     fn empty(&self, name: &str) -> Result<(), String> {
         let partition = self.disk.partition(name)?;
         let is_encrypted = Volume(&partition.path).exists();
-        zero(partition, if is_encrypted { HEADER_BYTES } else { partition.bytes })?;
+        zero(&partition.path, if is_encrypted { HEADER_BYTES } else { partition.bytes })?;
         run("mkfs.ext4", &["-q", "-F", "-m", "0", &partition.path]).map(drop)
     }
 }
@@ -185,22 +185,24 @@ fn mount_checked(device: &str, point: &str, options: &str) -> Result<(), String>
     mount(device, point, "ext4", options)
 }
 
-/// Overwrites what a node without encryption has left on a disk. Formatting would keep most of it.
-pub(crate) fn erase_plain_node(disk: &Disk) -> Result<(), String> {
-    let found =
-        [STATE_PARTITION, CONFIG_PARTITION].into_iter().flat_map(|name| disk.partition(name));
-    found.filter(|one| !Volume(&one.path).exists()).try_for_each(|one| zero(one, one.bytes))
+/// Overwrites a disk, unless it has an encrypted node. Formatting would keep most of the keys of another system.
+pub(crate) fn erase_unless_encrypted(disk: &Disk) -> Result<(), String> {
+    let is_encrypted = |name| disk.partition(name).is_ok_and(|one| Volume(&one.path).exists());
+    if [CONFIG_PARTITION, STATE_PARTITION].into_iter().all(is_encrypted) {
+        return Ok(());
+    }
+    zero(&disk.path, disk.bytes).map(|()| settle())
 }
 
-/// Overwrites the first bytes of a partition.
-fn zero(partition: &Partition, bytes: u64) -> Result<(), String> {
-    let zeroed = File::options().write(true).open(&partition.path).and_then(|file| {
+/// Overwrites the first bytes of a device.
+fn zero(device: &str, bytes: u64) -> Result<(), String> {
+    let zeroed = File::options().write(true).open(device).and_then(|file| {
         // The first is quick, and fails if the disk does not promise zeros afterwards.
         let zero = |how| fallocate(&file, how | FallocateFlags::KEEP_SIZE, 0, bytes);
         zero(FallocateFlags::PUNCH_HOLE).or_else(|_| zero(FallocateFlags::ZERO_RANGE))?;
         file.sync_all()
     });
-    zeroed.cannot(format!("erase {}", partition.path))
+    zeroed.cannot(format!("erase {device}"))
 }
 
 pub(crate) fn check_size(disk: &Disk) -> Result<(), String> {
