@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_config::{DataDisk, DataPartition};
+use muster_config::DataDisk;
 use muster_files::PRIVATE_MODE;
 
 use crate::encryption;
@@ -10,19 +10,15 @@ use crate::hardware::{self, Disk};
 use crate::install::is_blank;
 use crate::paths::RUN;
 use crate::run::{mount, read_text, run, settle, write_file};
+use crate::stored::check_beside_encryption;
 
 /// The names of the partitions: this and a number.
 const PREFIX: &str = "muster-data-";
 
 /// Returns the disk, if it may be partitioned: it is empty, or all of it is Muster's. Changes nothing.
 pub(crate) fn check(wanted: &DataDisk) -> Result<Disk, String> {
-    let is_for_pods = |one: &DataPartition| one.mountpoint.starts_with("/var/mnt");
-    if encryption::is_active() && !wanted.partitions.iter().all(is_for_pods) {
-        // Whoever changes such a disk could add programs for kubelet or containerd.
-        return Err(
-            "this disk is not encrypted, so an encrypted node mounts it only below /var/mnt"
-                .to_owned(),
-        );
+    if encryption::is_active() {
+        check_beside_encryption(wanted)?;
     }
     let (device, shown) = (hardware::resolve(&wanted.device), wanted.device.display());
     let found = hardware::disks().into_iter().find(|disk| Path::new(&disk.path) == device);

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_boot::Digest;
-use muster_config::{ConfigDocument, DEFAULT_STATE_DIR, HostConfig, NodeConfig};
+use muster_config::{ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, NodeConfig};
 use muster_files::PRIVATE_MODE;
 use muster_pki::token::Token;
 use muster_types::{NodeName, OperatorKey, OperatorRole};
@@ -169,8 +169,20 @@ pub fn check_for_os(config: &NodeConfig) -> Result<(), String> {
         Some((_, remedy)) => {
             Err(format!("Muster OS has its own programs and directories; {remedy}"))
         }
-        None => Ok(()),
+        None if config.install.recovery_keys.is_empty() => Ok(()),
+        None => config.host.disks.iter().flatten().try_for_each(|disk| {
+            check_beside_encryption(disk).map_err(|why| format!("machine.disks: {why}"))
+        }),
     }
+}
+
+/// Refuses a further disk on which a thief could add programs for kubelet or containerd.
+pub(crate) fn check_beside_encryption(disk: &DataDisk) -> Result<(), String> {
+    if disk.partitions.iter().all(|one| one.mountpoint.starts_with("/var/mnt")) {
+        return Ok(());
+    }
+    let device = disk.device.display();
+    Err(format!("{device} is not encrypted, so an encrypted node mounts it only below /var/mnt"))
 }
 
 /// Refuses a configuration that needs more than the running image has.
