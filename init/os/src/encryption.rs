@@ -31,6 +31,9 @@ const ENVELOPE: &str = "envelope";
 /// Exists if the TPM has not opened the configuration in this boot.
 const LOCKED: &str = "/run/muster-os/locked";
 
+/// Has the recovery keys that open the disk, or the reason why it is not up to date.
+const RECOVERY: &str = "/run/muster-os/recovery.json";
+
 fn stored(name: &str) -> String {
     format!("{CONFIG}/{name}")
 }
@@ -220,6 +223,30 @@ pub fn envelope(partition: &str) -> Option<String> {
 
 /// Completes the seal of an installer, and renews the envelope for other recovery keys or another TPM.
 pub fn maintain(partition: &str, keys: &[String]) -> Result<(), String> {
+    let result = renew(partition, keys).map(|()| keys);
+    let record = serde_json::to_string(&result).cannot("encode the recovery keys")?;
+    result.and(write_file(RECOVERY, record, PRIVATE_MODE))
+}
+
+fn maintained() -> Option<Result<Vec<String>, String>> {
+    serde_json::from_str(&read_text(RECOVERY)).ok()
+}
+
+/// Returns true if the disk is not encrypted, or [`maintain`] has succeeded with these keys.
+pub fn is_recoverable_with(keys: &[String]) -> bool {
+    !is_active() || maintained().is_some_and(|known| known.is_ok_and(|known| known == keys))
+}
+
+/// Returns the field, and the reason why [`maintain`] has failed last.
+pub(crate) fn problem() -> Option<(String, String)> {
+    let why = maintained()?.err()?;
+    Some((
+        FIELD.to_owned(),
+        format!("the seal or the recovery keys are not up to date, so keep the old keys: {why}"),
+    ))
+}
+
+fn renew(partition: &str, keys: &[String]) -> Result<(), String> {
     let (volume, key_file) = (Volume(partition), key_file()?);
     let header = volume.header()?;
     if header.has_weak_seal() {

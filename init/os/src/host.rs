@@ -8,7 +8,7 @@ use muster_files::PRIVATE_MODE;
 
 use crate::paths::RUN;
 use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
-use crate::{data_disks, entries, extensions, hardware, network};
+use crate::{data_disks, encryption, entries, extensions, hardware, network};
 
 const NETWORK: &str = "/run/systemd/network";
 const RESOLVER: &str = "/run/systemd/resolved.conf.d/muster.conf";
@@ -143,10 +143,11 @@ pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
     Ok(problems)
 }
 
-/// Returns what [`apply_at_boot`] has applied, what it could not, and the extensions that do not work now.
+/// Returns what [`apply_at_boot`] has applied, what it could not, and what fails now of extensions and encryption.
 pub fn booted() -> (HostConfig, HostProblems) {
     let (config, mut problems): (HostConfig, HostProblems) =
         serde_json::from_str(&read_text(Path::new(RUN).join(BOOTED))).unwrap_or_default();
     problems.extend(extensions::problems());
+    problems.extend(encryption::problem());
     (config, problems)
 }

@@ -49,7 +49,7 @@ pub(super) enum OsError {
     #[error("{address}: {why}")]
     Failed { address: SocketAddr, why: String },
     #[error(
-        "{0} keeps its file: the new one has cut it off, or was not applied in time\ntry: musterctl config status"
+        "{0} has not applied the file: it has cut the node off, or time ran out; keep any old recovery key\ntry: musterctl config status"
     )]
     NotStored(String),
 }

@@ -3,6 +3,7 @@
 use muster_config::{HostConfig, InstallConfig, NodeConfig};
 use muster_files::PRIVATE_MODE;
 use muster_messages::operator as wire;
+use muster_os::encryption;
 use muster_os::paths::is_muster_os;
 use muster_os::run::{remove_file, write_file};
 use muster_os::stored::{self, MachineDefinition};
@@ -45,9 +46,11 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
         install: InstallConfig::default(),
         ..config.clone()
     };
+    // The admin may delete the old key next.
+    let awaits_keys = is_stored && !encryption::is_recoverable_with(&after.install.recovery_keys);
     Ok(wire::ReplaceNodeFileReply {
-        is_stored,
-        is_pending: is_pending || !request.dry_run && !is_stored,
+        is_stored: is_stored && !awaits_keys,
+        is_pending: is_pending || awaits_keys || !request.dry_run && !is_stored,
         needs_restart: of_musterd(&before) != of_musterd(&after),
         needs_reboot: before.host.at_boot() != after.host.at_boot(),
     })
@@ -64,6 +67,6 @@ fn check_change(before: &NodeConfig, after: &NodeConfig) -> Result<(), String> {
     if before.cluster.name != after.cluster.name {
         return Err(format!("the file is for the cluster {}", after.cluster.name));
     }
-    muster_os::encryption::check(&after.install.recovery_keys)?;
+    encryption::check(&after.install.recovery_keys)?;
     stored::check_image(after)
 }
