@@ -93,7 +93,7 @@ unshare --mount sh -ec 'mount --bind -o ro "$1" "$1" && mount --bind "$2" "$1/mn
   mount -t proc proc "$1/proc" && tree=$1 && shift 3 && exec chroot "$tree" env -i "$@" /srv/extensions/assemble.sh' \
   sh "$debian" "$work" "${keys:-$default_extension_keys}" PATH=/usr/sbin:/usr/bin TMPDIR=/mnt \
   SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}" name="$name" files="${files[*]}" \
-  modules="${modules[*]}" units="${units[*]}"
+  modules="${modules[*]}" units="${units[*]}" keys="${keys:+/media}"
 mkdir -p "$out"
 mv -f -t "$out" -- "$work/$name.raw"
 printf 'Wrote %s. Next:\n\n    deploy/os/build.sh%s --extension %q\n' "$out/$name.raw" "${keys:+ --secure-boot ${keys@Q}}" "$out/$name.raw"

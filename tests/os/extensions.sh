@@ -35,6 +35,9 @@ refuses 'would replace files of the image' with_file usr/lib/x86_64-linux-gnu/li
 refuses 'names of programs' with_file usr/local/bin/mount text
 refuses 'would change Muster' with_file usr/lib/systemd/system/musterd.service.d/mine.conf text
 refuses 'would change Muster' with_file usr/bin/musterd text
+"$repository/deploy/os/keys.sh" keys >/dev/null
+kernel=$(grep -Pom 1 '/usr/lib/modules/\K[^/]+(?=/)' "$(built extended files)")
+refuses 'no unsigned module' with_file "usr/lib/modules/$kernel/mine.ko" text --secure-boot keys
 refuses 'no interpreter' with_file usr/bin/tool '#!/bin/sh'
 refuses '/bin/sh is not executable' with_file usr/lib/systemd/system/mine.service $'[Service]\nExecStart=/bin/sh' --start mine.service
 [[ ! -e made ]]

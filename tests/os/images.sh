@@ -27,7 +27,7 @@ broken() {
 . tests/os/extension-images.sh
 
 images_of() {
-  local overlay name
+  local overlay name signed
   case $1 in
     image | kubernetes)
       deploy/kubernetes/prepare.sh
@@ -35,11 +35,13 @@ images_of() {
       ;;&
     secure | secure-install | platforms)
       for name in owner other; do [[ -d $MUSTER_OS_IMAGES/$name ]] || deploy/os/keys.sh "$MUSTER_OS_IMAGES/$name" >/dev/null; done
-      small signed 1 --secure-boot "$MUSTER_OS_IMAGES/owner" --formats raw,iso,pxe
+      signed=(--secure-boot "$MUSTER_OS_IMAGES/owner")
+      [[ -e $MUSTER_OS_IMAGES/open-iscsi.raw ]] || deploy/os/extension.sh open-iscsi "${signed[@]}" --out "$MUSTER_OS_IMAGES" >/dev/null
+      small signed 1 "${signed[@]}" --formats raw,iso,pxe --extension "$MUSTER_OS_IMAGES/open-iscsi.raw"
       ;;&
     secure)
-      small signed-second 2 --secure-boot "$MUSTER_OS_IMAGES/owner"
-      broken no-tpm 3 initcall_blacklist=crb_acpi_driver_init '' --secure-boot "$MUSTER_OS_IMAGES/owner"
+      small signed-second 2 "${signed[@]}"
+      broken no-tpm 3 initcall_blacklist=crb_acpi_driver_init '' "${signed[@]}"
       broken unsigned 4 loglevel=4
       unpack_packages trixie target/virt-firmware python3-virt-firmware
       # The firmware would start it, and the TPM would not unseal for it.

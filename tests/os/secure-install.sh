@@ -7,7 +7,10 @@
 start_network
 musterctl init lab --control-planes 1 --encrypt
 refuses 'signed file for PXE' musterctl os image --from "$(built signed efi)" -o lab.efi
-from_cd() { power_on 1 -drive "if=none,id=cd,media=cdrom,format=raw,file=$1" -device ide-cd,drive=cd,bootindex=0; }
+from_cd() { power_on 1 -drive "if=none,id=cd,media=cdrom,format=raw,file=$1" -device ide-cd,drive=cd,bootindex=0 "${@:2}"; }
+with() { sed "s|^machine:|&\n  $1|" "${2:-lab/node.yaml}"; }
+with 'disks: [{device: /dev/vdb, partitions: [{mountpoint: /var/lib/longhorn}]}]' >disks.yaml
+refuses 'only below /var/mnt' musterctl os image --config disks.yaml --from "$(built signed raw)" -o 2.disk
 
 say 'without a TPM, encryption is not skipped'
 musterctl os image --config lab/node.yaml --from "$(built signed raw)" -o 2.disk
@@ -16,15 +19,18 @@ power_on 2
 shows 2 'state +waits for a configuration.*needs a TPM 2.0'
 cut_power 2
 
-say 'a CD installs on a large disk, which enrols the keys and completes its seal'
-musterctl os image --config lab/node.yaml --from "$(built signed iso)" -o lab.iso
+say 'a CD wipes a large disk without discard, which then enrols the keys and completes its seal'
+with 'install: {disk: /dev/vda, wipe: true}' >wipe.yaml
+musterctl os image --config wipe.yaml --from "$(built signed iso)" -o lab.iso
 truncate -s 1T 1.disk && mkdir 1.tpm
-from_cd lab.iso
+printf 'key of a former system' | dd of=1.disk bs=1M seek=300001 conv=notrunc status=none
+from_cd lab.iso -global virtio-blk-device.discard=off
 shows 1 'state +ready'
 healthy
 prints 'cp-1 +on +LUKS2, TPM' ctl status
 eventually 120 is_sealed 1
 has_no_secret 1
+lacks 1 'key of a former system'
 qemu-img map -U -f raw --output json 1.disk | jq -e 'map(select(.data).length) | add < 1e9'
 power_off 1
 
@@ -58,7 +64,7 @@ shows 1 'has consented'
 eventually 120 prints 'recovered-admin' ctl operator list
 cut_power 1
 
-say 'an adopted worker encrypts before it stores its configuration, and a reset destroys its keys'
+say 'an adopted worker encrypts before it stores its configuration, loads the module of an extension, and a reset destroys its keys'
 forget_console 1
 power_on 1
 rm 2.disk 2.vars 2.console && mkdir 2.tpm
@@ -66,12 +72,13 @@ musterctl os image --from "$(built signed raw)" -o 2.disk
 truncate -s 8G 2.disk
 power_on 2
 shows 2 'state +waits for a configuration'
-sed 's/^machine:/&\n  network: {hostname: worker-1}/' lab/node.yaml >worker.yaml
+with 'network: {hostname: worker-1}\n  extensions: [open-iscsi]' >worker.yaml
 apply() { musterctl apply-config --nodes 10.99.0.12 --file "$1"; }
-eventually 60 refuses 'a signed image takes none' apply <(sed 's/^machine:/&\n  install: {extraKernelArgs: [a=b]}/' worker.yaml)
+eventually 60 refuses 'a signed image takes none' apply <(with 'install: {extraKernelArgs: [a=b]}' worker.yaml)
 apply worker.yaml
 shows 2 'state +ready'
-eventually 300 prints 'worker-1 +on +LUKS2, TPM' ctl status
+eventually 300 prints 'worker-1 +on +LUKS2, TPM.*open-iscsi' ctl status
+prints iscsi_tcp ctl read /proc/modules -n worker-1
 lacks 2 "$(token)"
 is_sealed 2
 forget_console 2

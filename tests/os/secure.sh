@@ -7,12 +7,17 @@
 start_network
 cut_power dnsmasq
 
-say 'the first boot enrols the keys, and encrypts; the network has no DHCP'
+say 'the first boot enrols the keys, and encrypts, also after a power cut; the network has no DHCP'
 musterctl init lab --control-planes 1 --encrypt --static 10.99.0.21
 sed -i 's|^machine:|&\n  network: {hostname: cp-1, interfaces: [{deviceSelector: {driver: virtio_net}, addresses: [10.99.0.21/24]}]}|' lab/node.yaml
 musterctl os image --config lab/node.yaml --from "$(built signed raw)" -o 1.disk
 truncate -s 8G 1.disk && mkdir 1.tpm
 [[ $(found_on 1 "$(token)") ]]
+power_on 1
+has_header() { [[ $(partition 1 7 1 2>/dev/null | head -c 4 | tr -d '\0') == LUKS ]]; }
+pause=0.3 eventually 1200 has_header
+cut_power 1
+[[ $(found_on 1 '"isEncrypting":true') ]]
 power_on 1
 shows 1 'state +ready'
 healthy
@@ -64,7 +69,7 @@ mv lab/recovery.key first.key
 public=$(musterctl os recovery-key lab/recovery.key)
 sed -i "s/recoveryKeys: .*/recoveryKeys: [$public]/" lab/node.yaml
 ctl os config --file lab/node.yaml -n cp-1
-eventually 120 passphrase 1
+passphrase 1 >/dev/null
 power_off 1
 
 say 'in another machine the disk stays locked, and gets its key only with the code of that console'

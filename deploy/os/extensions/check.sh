@@ -93,6 +93,13 @@ conflicting_units() {
 
 other_kernels() { find "$1" -path "$1/usr/lib/modules/*" -prune ! -name "$kernel" -printf '/%P\n'; }
 
+unsigned_modules() {
+  local path
+  find "$1" -type f -path "$1/usr/lib/modules/*" \( -name '*.ko' -o -name '*.ko.*' \) -printf '/%P\n' | while read -r path; do
+    [[ $(modinfo -F sig_id "$1$path" 2>/dev/null) ]] || echo "$path"
+  done
+}
+
 # Prints why the units that a tree starts cannot run in `view`.
 unusable_units() {
   local unit units
@@ -122,6 +129,7 @@ check_extension() {
   refuse_any "$1" 'these would change Muster or systemd, or are no plain files; leave them out' reserved_paths "$2"
   refuse_any "$1" "these units would stop the node's services; remove that from Conflicts=" conflicting_units "$2"
   refuse_any "$1" "these are not for the image's kernel $kernel; make them again" other_kernels "$2"
+  [[ ! ${keys-} ]] || refuse_any "$1" 'Secure Boot loads no unsigned module; sign these with sign-file and db.key' unsigned_modules "$2"
   mount_view "$2/usr:$3/usr"
   refuse_any "$1" 'the image has no interpreter for these scripts; use programs' scripts_without_interpreter "$2" view
   refuse_any "$1" 'libraries are missing; add their --package, or make it again if Debian has changed' unresolved_libraries "$2"
