@@ -329,7 +329,7 @@ fn no_request_fails_during_a_rotation(cluster: &mut LabCluster) -> Result<()> {
 }
 
 /// Writes through the worker's endpoint while a line of `musterctl` runs. No request may fail, unless the line allows
-/// an outage.
+/// an outage. Only etcd may drop one for each member that hands its leadership over.
 pub(super) fn under_load(
     cluster: &LabCluster,
     kubectl: &Kubectl,
@@ -339,14 +339,17 @@ pub(super) fn under_load(
     let has_outage = line.contains("--allow-outage");
     std::thread::scope(|scope| {
         let rollout = scope.spawn(|| cluster.run(line));
-        let (mut requests, mut longest) = (0, Duration::ZERO);
+        let (mut requests, mut dropped, mut longest) = (0, 0, Duration::ZERO);
         let mut last_success = Instant::now();
         while !rollout.is_finished() {
             let may_fail = has_outage || is_worker_disrupted(cluster);
             let written = write(&local)?;
+            let is_dropped = !may_fail && written.err.contains("due to previous leader failure");
+            dropped += usize::from(is_dropped);
+            ensure!(dropped <= 3, "{written:?}");
             // The endpoint is a part of the worker's `musterd`, which a rotation restarts.
             ensure!(
-                written.code == Some(0) || may_fail || is_worker_disrupted(cluster),
+                written.code == Some(0) || is_dropped || may_fail || is_worker_disrupted(cluster),
                 "{written:?}"
             );
             (requests, longest) = (requests + 1, longest.max(last_success.elapsed()));

@@ -1,7 +1,7 @@
 //! `upgrade --kubernetes`. `MUSTER_KUBERNETES_NEXT` is a directory with the programs of the next minor version; the
 //! suite `kubernetes-upgrade` sets it. Without it, as in the soak, the present programs get another label.
 //! A client writes meanwhile, and the longest gap is printed. With that variable or with `MUSTER_THREE_SERVERS` there
-//! are three control-plane nodes, and no write may fail.
+//! are three control-plane nodes, and no write may fail outside of a change of etcd's leader.
 
 use std::collections::BTreeSet;
 use std::path::Path;
