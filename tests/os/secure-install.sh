@@ -23,7 +23,8 @@ say 'a CD wipes a large disk without discard, which then enrols the keys and com
 with 'install: {disk: /dev/vda, wipe: true}' >wipe.yaml
 musterctl os image --config wipe.yaml --from "$(built signed iso)" -o lab.iso
 truncate -s 1T 1.disk && mkdir 1.tpm
-printf 'key of a former system' | dd of=1.disk bs=1M seek=300001 conv=notrunc status=none
+# Where slot B will be. QEMU zeroes a partition that gets a file system.
+printf 'key of a former system' | dd of=1.disk bs=1M seek=4000 conv=notrunc status=none
 from_cd lab.iso -global virtio-blk-device.discard=off
 shows 1 'state +ready'
 healthy
