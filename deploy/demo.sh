@@ -105,7 +105,7 @@ release() {
   mkdir "$releases/$1"
   cp "$2" "$releases/$1/musterd"
   "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" \
-    --feature-level "$("$bin/musterd" --version | sed -n 's/^feature level //p')" --upgrade-from 0.1.0
+    --feature-level "$("$bin/musterd" --version | sed -n 's/^feature level //p')" --upgrade-from 0.2.0
   "$muster" release sign "$releases/$1.release" --key "$releases/key"
   "$muster" release import "$releases/$1.release"
 }
@@ -133,16 +133,16 @@ if [[ $upgrade ]]; then
   writer=$!
 
   say 'a release that does not start: the first node returns to its old one, the others are not touched'
-  release 0.2.0 /bin/false
-  if "$muster" upgrade --release 0.2.0 --settle 2s --watch; then
+  release 0.3.0 /bin/false
+  if "$muster" upgrade --release 0.3.0 --settle 2s --watch; then
     echo 'demo.sh: a broken release was accepted' >&2
     exit 1
   fi
   "$muster" rollout abort
 
   say 'a good release reaches every node, one after the other'
-  release 0.3.0 "$bin/musterd"
-  "$muster" upgrade --release 0.3.0 --settle 2s --watch
+  release 0.4.0 "$bin/musterd"
+  "$muster" upgrade --release 0.4.0 --settle 2s --watch
   touch "$releases/stop"
   wait "$writer" || { echo 'demo.sh: a write to etcd failed twice during the upgrades' >&2; exit 1; }
   written=$(<"$releases/written") kept=$(etcdctl del --prefix load/)

@@ -5,7 +5,7 @@
 #
 #   --formats LIST       some of raw,iso,pxe,release, with commas (default: all)
 #   --out DIR            where to write muster-os-amd64.* (default: dist); files of the same name are replaced
-#   --version VERSION    musterd's version with a suffix, such as 0.1.0+os.2 (default: +os. and the commit's date)
+#   --version VERSION    musterd's version with a suffix, such as 0.2.0+os.2 (default: +os. and the commit's date)
 #   --drivers SET        all (default), or virtio for a small image that runs only in QEMU and KVM
 #   --no-kubernetes      leave Kubernetes and the container runtime out
 #   --components DIR     use this result of `musterctl components fetch`
@@ -53,7 +53,7 @@ while (($#)); do
 done
 [[ $formats =~ ^((${all//,/|})(,|$))+$ ]] || fail "expected --formats with some of $all" 64
 [[ $drivers =~ ^(all|virtio)$ ]] || fail 'expected --drivers all or virtio' 64
-[[ $version =~ ^([0-9]+\.[0-9]+\.[0-9]+[0-9A-Za-z.+-]*)?$ ]] || fail 'expected a --version such as 0.1.0+os.2' 64
+[[ $version =~ ^([0-9]+\.[0-9]+\.[0-9]+[0-9A-Za-z.+-]*)?$ ]] || fail 'expected a --version such as 0.2.0+os.2' 64
 [[ $arguments != *[[:cntrl:]]* ]] || fail 'expected --kernel-args on one line' 64
 [[ $key != "$out"/* && $key != "$repository"/* ]] ||
   fail 'the key would be published with the images or the source: give another --key' 64

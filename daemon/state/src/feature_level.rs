@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The highest level that this version supports.
-const RELEASED: FeatureLevel = FeatureLevel(5);
+const RELEASED: FeatureLevel = FeatureLevel(6);
 
 /// The level of [`Command::Once`].
 pub const REQUEST_IDS: FeatureLevel = FeatureLevel(5);

@@ -21,8 +21,8 @@ fn newest_level(cluster: &LabCluster) -> Result<Value> {
 }
 
 fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &LabCluster) -> Result<()> {
-    import(cluster, "0.2.0", Path::new("/bin/false"))?;
-    let upgrade = "upgrade --release 0.2.0 --settle 1s --watch";
+    import(cluster, "0.3.0", Path::new("/bin/false"))?;
+    let upgrade = "upgrade --release 0.3.0 --settle 1s --watch";
     let stopped = cluster.run(upgrade)?.failure(1)?;
     ensure!(stopped.contains("the rollout is paused"), "{stopped}");
     let status = cluster.run("rollout status -o json")?.json()?;
@@ -36,7 +36,7 @@ fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &LabClus
     ensure!(failed["failure"].as_str().is_some_and(|why| why.contains("returned to")), "{failed}");
     cluster.until_healthy()?;
     cluster.run("rollout abort")?.success()?;
-    cluster.until_shown("status", "runs 0.1.0 (slot installed) after a fallback from 0.2.0")?;
+    cluster.until_shown("status", "runs 0.2.0 (slot installed) after a fallback from 0.3.0")?;
     cluster.until_shown(&format!("{upgrade} --dry-run"), "add --retry-failed")
 }
 
@@ -49,13 +49,13 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         let outages = OutageWatcher::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
 
         a_program_that_ends_at_once_stops_the_rollout_and_is_denied(&cluster)?;
-        import(&cluster, "0.3.0", &DaemonVersion::Next.musterd()?)?;
+        import(&cluster, "0.4.0", &DaemonVersion::Next.musterd()?)?;
         let writers = BackgroundWriters {
             pause: Duration::from_millis(200),
             timeout: Duration::from_secs(10),
         };
         let records = writers.during(&mut cluster, |cluster| {
-            cluster.run("upgrade --release 0.3.0 --settle 1s --canary 3 --watch")?.success()?;
+            cluster.run("upgrade --release 0.4.0 --settle 1s --canary 3 --watch")?.success()?;
             let refused = cluster.run("upgrade finish --yes")?.failure(1)?;
             ensure!(refused.contains("must be able to fall back"), "{refused}");
             cluster.run("rollout resume")?.success()?;
@@ -75,7 +75,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
                 && levels["behind"].as_array().is_some_and(Vec::is_empty),
             "{levels}"
         );
-        cluster.ctl(&["release", "remove", "0.2.0"])?.success()?;
+        cluster.ctl(&["release", "remove", "0.3.0"])?.success()?;
 
         // The release stays after a power cut: the cluster has accepted it.
         cluster.kill("cp-1")?;
@@ -106,13 +106,13 @@ fn a_restart_waits_for_a_voter_that_fails_while_the_release_is_copied() {
     scenario("slow-copy", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         start_with_slots(&mut cluster)?;
-        import_script(&cluster, "0.2.0", "", DaemonVersion::Current)?;
+        import_script(&cluster, "0.3.0", "", DaemonVersion::Current)?;
         let slots = cluster.node("cp-3").host.dir().join("state/slots");
         // The copy waits for this lock.
         create_dir_all(&slots)?;
         let lock = File::create(slots.join("lock"))?;
         lock.lock()?;
-        cluster.run("upgrade --release 0.2.0 -n cp-3 --settle 1s")?.success()?;
+        cluster.run("upgrade --release 0.3.0 -n cp-3 --settle 1s")?.success()?;
         let log = cluster.node("cp-3").host.dir().join("musterd.log");
         eventually("the copy to begin", || {
             read_to_string(&log)?.find("copying the release").context("it is not in the log")
@@ -126,7 +126,7 @@ fn a_restart_waits_for_a_voter_that_fails_while_the_release_is_copied() {
         cluster.until_shown("rollout status", "it was not disrupted")?;
         cluster.start("cp-2")?;
         cluster.until_complete()?;
-        cluster.run("upgrade --release 0.2.0 -n cp-3 --settle 1s --watch")?.success().map(drop)
+        cluster.run("upgrade --release 0.3.0 -n cp-3 --settle 1s --watch")?.success().map(drop)
     });
 }
 
@@ -137,11 +137,11 @@ fn a_release_that_hangs_on_one_node_is_rolled_back_there_only() {
         start_with_slots(&mut cluster)?;
         let fault = cluster.operator.dir().join("fault");
         let script = format!("case $0 in */worker-1/*) . {} ;; esac", fault.display());
-        import_script(&cluster, "0.2.0", &script, DaemonVersion::Current)?;
+        import_script(&cluster, "0.3.0", &script, DaemonVersion::Current)?;
         cluster.write_hook("fault", "exec sleep 600")?;
 
         let options = "--settle 1s --deadline 20s --allow-outage --order cp-1,worker-1,worker-2";
-        cluster.run(&format!("upgrade --release 0.2.0 {options}"))?.success()?;
+        cluster.run(&format!("upgrade --release 0.3.0 {options}"))?.success()?;
         eventually("the fallback of worker-1", || {
             let status = cluster.run("rollout status -o json")?.json()?;
             let nodes = &status["rollout"]["nodes"];
@@ -166,14 +166,14 @@ fn a_release_that_dies_after_30_seconds_is_rolled_back_with_the_default_options(
         start_with_slots(&mut cluster)?;
         import_script(
             &cluster,
-            "0.2.0",
+            "0.3.0",
             "timeout 30 tail --pid $$ -f /dev/null || kill -KILL $$ &",
             DaemonVersion::Current,
         )?;
-        cluster.run("upgrade --release 0.2.0 --allow-outage")?.success()?;
+        cluster.run("upgrade --release 0.3.0 --allow-outage")?.success()?;
         cluster.until_shown(
             "status",
-            "cp-1 runs 0.1.0 (slot installed) after a fallback from 0.2.0",
+            "cp-1 runs 0.2.0 (slot installed) after a fallback from 0.3.0",
         )?;
         let status = cluster.run("status")?;
         ensure!(
@@ -204,10 +204,10 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
             cluster.run(&format!("upgrade --release {version} --settle 1s --allow-outage --watch"))
         };
 
-        add_etcd(&cluster, "0.2.0", "echo etcd Version: 3.6.0")?;
-        import(&cluster, "0.2.0", Path::new("/bin/false"))?;
-        cluster.until_shown("upgrade --release 0.2.0 --dry-run", "may skip no minor version")?;
-        let refused = upgrade("0.2.0")?.failure(1)?;
+        add_etcd(&cluster, "0.3.0", "echo etcd Version: 3.6.0")?;
+        import(&cluster, "0.3.0", Path::new("/bin/false"))?;
+        cluster.until_shown("upgrade --release 0.3.0 --dry-run", "may skip no minor version")?;
+        let refused = upgrade("0.3.0")?.failure(1)?;
         ensure!(refused.contains("may skip no minor version"), "{refused}");
         ensure!(!cluster.run("audit")?.success()?.contains("disrupt-node"), "a node was touched");
         ensure!(
@@ -215,9 +215,9 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
             "a rollout is left"
         );
 
-        add_etcd(&cluster, "0.3.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
-        import(&cluster, "0.3.0", &DaemonVersion::Current.musterd()?)?;
-        upgrade("0.3.0")?.success()?;
+        add_etcd(&cluster, "0.4.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
+        import(&cluster, "0.4.0", &DaemonVersion::Current.musterd()?)?;
+        upgrade("0.4.0")?.success()?;
         let status = cluster.run("etcd status")?.success()?;
         ensure!(status.contains(" 3.5.") && cluster.etcd_get("kept")? == "yes", "{status}");
         eventually("the refusal", || {

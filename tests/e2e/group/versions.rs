@@ -205,7 +205,7 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
             cluster.write_hook(&format!("0.2.0/{name}"), "exit 1")?;
         }
         for (release, version) in
-            [("0.2.0", DaemonVersion::Current), ("0.1.1", DaemonVersion::Previous)]
+            [("0.3.0", DaemonVersion::Current), ("0.2.1", DaemonVersion::Previous)]
         {
             import_script(cluster, release, "", version)?;
             cluster.run(&format!("upgrade --release {release} --settle 1s --watch"))?.success()?;
@@ -264,7 +264,7 @@ impl Upgrade {
         self.cluster.ctl_at(newer, &revoke)?.success()?;
         // To revoke it again is the command to delete it.
         let refused = self.cluster.ctl_at(newer, &revoke)?.failure(1)?;
-        ensure!(refused.contains("needs feature level 6 and the cluster uses 5"), "{refused}");
+        ensure!(refused.contains("needs feature level 7 and the cluster uses 6"), "{refused}");
         ensure!(refused.contains("musterctl upgrade finish"), "{refused}");
         Ok(id.to_owned())
     }
@@ -285,7 +285,7 @@ fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_return
         let revoked = upgrade.assert_not_enabled(newer)?;
         let refused = upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.failure(1)?;
         ensure!(refused.contains(&format!("needs a newer musterd on {older}")), "{refused}");
-        let unconfirmed = finish_with(&upgrade.cluster, 5)?.unwrap_or_default();
+        let unconfirmed = finish_with(&upgrade.cluster, 6)?.unwrap_or_default();
         ensure!(unconfirmed.contains("needs a newer musterd"), "{unconfirmed}");
 
         upgrade.install(older, DaemonVersion::Next)?;
@@ -329,10 +329,10 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         cluster.start_all()?;
         cluster.until_shown("version", "musterctl upgrade finish")?;
         // The bug: if the last node reported its version just before the call, the level rose without a question.
-        let refusal = finish_with(&cluster, 5)?.context("level 6 was enabled unconfirmed")?;
+        let refusal = finish_with(&cluster, 6)?.context("level 7 was enabled unconfirmed")?;
         ensure!(refusal.contains("was not confirmed"), "{refusal}");
         cluster.kill("cp-3")?;
-        let refusal = finish_with(&cluster, 6)?;
+        let refusal = finish_with(&cluster, 7)?;
         ensure!(refusal.is_none(), "{refusal:?}");
         let patch = ["config", "patch", "-p", "machine: {nodeLabels: {later: entry}}"];
         eventually("a later entry", || cluster.ctl_at("cp-1", &patch)?.success())?;
@@ -353,7 +353,7 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
         let status = process.wait_exit(HEALTHY)?;
         let log = std::fs::read_to_string(process.log())?;
-        let reason = "this node cannot join: the cluster uses feature level 6";
+        let reason = "this node cannot join: the cluster uses feature level 7";
         ensure!(status.code() == Some(78) && log.contains(reason), "{status}: {log}");
         Ok(())
     });

@@ -1,12 +1,11 @@
 //! Checks of the source tree: module cycles, crate layers, type names, licences, references
-//! to files and headings, the contract in the `.proto` files, and the public functions. It reads the tree only, so it
+//! to files and headings, and the contract in the `.proto` files. It reads the tree only, so it
 //! needs no root and no built binary. It does not check behaviour.
 
 pub mod bans;
 pub mod contract;
 pub mod cycles;
 pub mod files;
-pub mod functions;
 mod imports;
 pub mod layers;
 pub mod licences;

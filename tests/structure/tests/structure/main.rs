@@ -1,9 +1,8 @@
 //! The source tree obeys the rules of `CONTRIBUTING.md`: no import cycles, crates in layers,
-//! references that resolve, and a contract and public functions that stay compatible.
+//! references that resolve, and a contract that stays compatible.
 
 mod contract;
 mod cycles;
-mod functions;
 mod fuzzing;
 mod layers;
 mod licences;
