@@ -52,7 +52,7 @@ runs cp-1 2
 prints ' lab\.test=1' ctl read /proc/cmdline -n cp-1
 
 say 'modules need a reboot, which is a rollout'
-patch=(config patch -p 'machine: {kernel: {modules: [{name: nbd, parameters: [nbds_max=3]}]}, install: {extraKernelArgs: [lab.test=2]}}')
+patch=(config patch -p 'machine: {kernel: {modules: [{name: nbd, parameters: [nbds_max=3]}]}, install: {extraKernelArgs: [lab.test=2]}}' --yes)
 prints 'needs a reboot' ctl "${patch[@]}" --dry-run
 ctl "${patch[@]}"
 ctl config rollout --allow-outage --watch --settle 5s --deadline 20m

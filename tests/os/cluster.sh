@@ -55,6 +55,7 @@ say 'node.yaml through the API'
 sed 's/^machine:/&\n  fleetLock: {port: 3333}/' lab/node.yaml >changed.yaml
 prints 'cp-2: changed; needs .musterctl restart' ctl os config --file changed.yaml -n cp-2
 prints 'cp-2: unchanged' ctl os config --file changed.yaml -n cp-2 --dry-run
+refuses 'removes machine.network.interfaces.bond0. on cp-2' ctl os config -n cp-2 --file <(sed '/interface: bond0/d' changed.yaml) </dev/null
 
 say 'an upgrade, one machine at a time, under writes'
 ctl etcd client-config --out etcd --ttl 3h >/dev/null

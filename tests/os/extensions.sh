@@ -98,7 +98,7 @@ initiator=$(initiators)
 [[ $initiator =~ ^iqn\.[a-z0-9.-]+:01:[0-9a-f]{32}$ ]]
 
 say 'an upgrade brings another version; a member starts without those that the image lacks'
-ctl config patch -p 'machine: {extensions: [qemu-guest-agent, open-iscsi, lab, large]}'
+ctl config patch --yes -p 'machine: {extensions: [qemu-guest-agent, open-iscsi, lab, large]}'
 eventually 60 prints '"machine"' problems -o json
 ctl upgrade --image "$(built extended-again release)" --sign --allow-outage --settle 5s --deadline 20m
 works 2

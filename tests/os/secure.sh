@@ -68,7 +68,7 @@ say 'another recovery key replaces the first'
 mv lab/recovery.key first.key
 public=$(musterctl os recovery-key lab/recovery.key)
 sed -i "s/recoveryKeys: .*/recoveryKeys: [$public]/" lab/node.yaml
-ctl os config --file lab/node.yaml -n cp-1
+ctl os config --file lab/node.yaml -n cp-1 --yes
 passphrase 1 >/dev/null
 power_off 1
 

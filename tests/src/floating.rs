@@ -16,7 +16,7 @@ pub const FLOATING_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 
 pub fn apply(cluster: &LabCluster, items: &str, more: &str) -> Result<CommandOutput> {
     let file = cluster.operator.dir().join("floating.yaml");
     std::fs::write(&file, format!("machine: {{network: {{interfaces: [{items}]}}}}\n{more}"))?;
-    cluster.ctl(&["config", "apply", "-f", &file.display().to_string()])
+    cluster.ctl(&["config", "apply", "-f", &file.display().to_string(), "--yes"])
 }
 
 /// Returns true if the host's kernel has the address.

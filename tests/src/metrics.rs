@@ -13,7 +13,9 @@ impl LabCluster {
     pub fn apply_config(&self, text: &str) -> Result<()> {
         let file = self.operator.dir().join("config.yaml");
         std::fs::write(&file, text)?;
-        self.ctl(&["config", "apply", "-f", &file.display().to_string()])?.success().map(drop)
+        self.ctl(&["config", "apply", "-f", &file.display().to_string(), "--yes"])?
+            .success()
+            .map(drop)
     }
 
     /// Returns the body of a path on a node's metrics port. An error has the status and the body.

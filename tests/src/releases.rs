@@ -38,7 +38,10 @@ pub fn trust_releases(cluster: &LabCluster) -> Result<()> {
     let public = cluster.ctl(&["release", "keygen", &key])?.success()?;
     let config = cluster.operator.dir().join("releases.yaml");
     fs::write(&config, format!("cluster: {{releases: {{keys: [{}]}}}}\n", public.trim()))?;
-    cluster.ctl(&["config", "apply", "-f", &config.display().to_string()])?.success().map(drop)
+    cluster
+        .ctl(&["config", "apply", "-f", &config.display().to_string(), "--yes"])?
+        .success()
+        .map(drop)
 }
 
 /// Imports a release whose `musterd` is a script: these lines, and then the program of `then`.

@@ -41,7 +41,7 @@ enum ApplyConfigError {
     )]
     PatchWithoutNode,
     #[error(
-        "a machine in maintenance mode is named by its address, and takes a whole node.yaml without a dry run or a patch\n\
+        "a machine in maintenance mode is named by its address, and takes a whole node.yaml without a dry run, a trial or a patch\n\
          try: musterctl apply-config --node ADDRESS --file node.yaml; it checks the file before it writes anything"
     )]
     NoAdoption,
@@ -71,11 +71,15 @@ impl ApplyConfig {
             || access.insecure
             || addresses.first().is_some_and(|at| is_in_maintenance(*at))
         {
-            if addresses.len() != nodes.len().max(1) || options.dry_run || !config_patch.is_empty()
+            if addresses.len() != nodes.len().max(1)
+                || options.is_tentative()
+                || !config_patch.is_empty()
             {
                 return Err(ApplyConfigError::NoAdoption.into());
             }
-            return Adopt { addresses, file, access }.run(&context()?, out).await;
+            return Adopt { addresses, file, yes: options.is_confirmed(), access }
+                .run(&context()?, out)
+                .await;
         }
         let api = || api().map_err(Into::into);
         if nodes.is_empty() {

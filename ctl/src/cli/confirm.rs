@@ -15,6 +15,14 @@ pub(crate) enum ConfirmError {
          try: the same with --yes"
     )]
     NoTerminal { reason: String },
+    #[error(
+        "this removes something, so it needs a confirmation, and there is no terminal to ask on\n\
+         {}\n\
+         nothing was changed\n\
+         try: to remove that, the same with --yes",
+        list_removals(.0)
+    )]
+    Removals(Vec<String>),
     #[error("not confirmed; nothing was changed")]
     Declined,
     #[error(
@@ -28,7 +36,7 @@ pub(crate) enum ConfirmError {
 impl CommandError for ConfirmError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::NoTerminal { .. } => ExitCode::Usage,
+            Self::NoTerminal { .. } | Self::Removals(_) => ExitCode::Usage,
             Self::Declined | Self::Outdated { .. } => ExitCode::Failed,
         }
     }
@@ -57,6 +65,23 @@ pub(crate) fn confirm(yes: bool, reason: &str, question: &str) -> Result<(), Con
         writeln!(stderr).ok();
     }
     if is_yes(&answer) { Ok(()) } else { Err(ConfirmError::Declined) }
+}
+
+/// Asks on the terminal if there are any removals. `context` comes before them in the question.
+pub(crate) fn confirm_removals(removals: &[String], context: &str) -> Result<(), ConfirmError> {
+    if removals.is_empty() {
+        return Ok(());
+    }
+    let question = format!("{context}\n{}\nRemove that?", list_removals(removals));
+    confirm(false, "", question.trim_start()).map_err(|error| match error {
+        ConfirmError::NoTerminal { .. } => ConfirmError::Removals(removals.to_vec()),
+        other => other,
+    })
+}
+
+pub(crate) fn list_removals(removals: &[String]) -> String {
+    let lines = removals.iter().map(|line| format!("removes {}", sanitize_lines(line)));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 fn is_yes(answer: &str) -> bool {

@@ -1,5 +1,6 @@
 //! The status of this node, and the rules that judge the health of the cluster.
 
+mod blanks;
 pub(crate) mod blocked_ports;
 mod checks;
 pub(crate) mod conditions;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_config::{ConfigProblem, HostConfig, NodeConfig};
 use muster_init::units::{UnitName, UnitPhase, UnitStatus};
 use muster_kubernetes::policy::PolicyStatus;
 use muster_messages::operator as wire;
@@ -53,9 +54,32 @@ pub struct NodeStatusProvider {
     pub endpoint: Endpoint,
     /// Instances of members that called this node.
     pub instances: CallerInstances,
+    /// The machine's settings in the `node.yaml` that this node has started with.
+    pub own_host: HostConfig,
+    /// The blanks in that file.
+    pub blanks: Vec<ConfigProblem>,
 }
 
 impl NodeStatusProvider {
+    /// Creates the provider of a node that has started with this configuration.
+    pub fn new(
+        config: &NodeConfig,
+        status: StatusReader,
+        trust: watch::Receiver<Arc<ClusterTrust>>,
+        endpoint: Endpoint,
+    ) -> Self {
+        Self {
+            name: config.name.clone(),
+            role: config.role,
+            status,
+            trust,
+            endpoint,
+            instances: CallerInstances::default(),
+            own_host: config.host.clone(),
+            blanks: config.blanks.clone(),
+        }
+    }
+
     /// Returns the reply to `NodeStatus`. Probes the others' ports if the request asks for it.
     pub async fn answer(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
         let mut reply = self.reply();
@@ -171,7 +195,7 @@ impl NodeStatusProvider {
             port_probes: Vec::new(),
             traffic_probes: None,
             copied_identities: copied,
-            config: Some(config_message(self.name.to_string(), config, outdated)),
+            config: Some(config_message(self.name.to_string(), config, outdated, &self.blanks)),
             releases: releases.into_iter().map(release_message).collect(),
             snapshots: snapshots.map(snapshots_message),
             etcd_rejection: etcd_rejection.unwrap_or_default(),
@@ -233,6 +257,7 @@ fn config_message(
     node: String,
     mut status: ConfigStatus,
     mut outdated_units: Vec<String>,
+    blanks: &[ConfigProblem],
 ) -> wire::NodeConfigStatus {
     status.problems.append(&mut status.ineffective);
     for unit in &outdated_units {
@@ -246,6 +271,7 @@ fn config_message(
         status.problems.insert(muster_config::MACHINE.to_owned(), why.to_owned());
         outdated_units.push(muster_config::MACHINE.to_owned());
     }
+    let blanks = blanks.iter().take(super::warnings::MAX_FINDINGS);
     let problem = |(path, message)| wire::ConfigProblem { path, message };
     let drift =
         |(path, time): (_, UnixMillis)| wire::ConfigDrift { path, time_ms: time.as_millis() };
@@ -257,6 +283,8 @@ fn config_message(
         problems: status.problems.into_iter().map(problem).collect(),
         drift: status.drift.into_iter().map(drift).collect(),
         unreachable: String::new(),
+        node_file_blanks: blanks.map(|blank| format!("{}: {}", blank.line, blank.path)).collect(),
+        node_file: None,
     }
 }
 

@@ -42,7 +42,8 @@ pub fn load_with_uploads(manifests: &[Manifest], uploads: Option<&ReleaseStore>)
     loaded
 }
 
-fn objects(
+/// Reads the objects of one manifest. May block.
+pub(crate) fn objects(
     source: &ManifestSource,
     uploads: Option<&ReleaseStore>,
 ) -> Result<Vec<ManifestObject>, String> {

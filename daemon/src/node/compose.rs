@@ -27,7 +27,6 @@ use crate::api::node::NodeService;
 use crate::health::node_status::NodeStatusProvider;
 use crate::health::status::{StatusReader, StatusWriter};
 use crate::machine::calls::NodeCalls;
-use crate::membership::instances::CallerInstances;
 use crate::membership::node_reset;
 use crate::membership::own_addresses::AddressWatcher;
 use crate::node::member::MemberRuntime;
@@ -139,14 +138,8 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     };
     let (rejections, rejection_receiver) = rejection_queue();
     tasks.spawn("audit", audit(rejection_receiver, status.reader(), stop.clone()));
-    let node_status = NodeStatusProvider {
-        name: config.name.clone(),
-        role: config.role,
-        status: status.reader(),
-        trust: trust_store.trust(),
-        endpoint: endpoint.clone(),
-        instances: CallerInstances::default(),
-    };
+    let node_status =
+        NodeStatusProvider::new(config, status.reader(), trust_store.trust(), endpoint.clone());
     let (node_calls, restart) = node_calls(node_status, log, &prepared.paths);
     tasks.spawn("service-status", Arc::clone(&node_calls.status).tell_systemd(stop.clone()));
     let hello_handler = Arc::new(HelloService {

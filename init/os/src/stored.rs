@@ -1,11 +1,13 @@
 //! The files on the configuration partition. It outlives the state, and every boot begins with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_boot::Digest;
-use muster_config::{ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, NodeConfig};
+use muster_config::{
+    ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, NodeConfig, removed_values,
+};
 use muster_files::PRIVATE_MODE;
 use muster_pki::token::Token;
 use muster_types::{NodeName, OperatorKey, OperatorRole};
@@ -148,6 +150,21 @@ impl MachineDefinition {
         check_for_os(&config)?;
         let own = config.host.clone().with(self.cluster.clone());
         Ok(NodeConfig { host: PlatformFacts::read().under(own, is_member())?, ..config })
+    }
+
+    /// Returns the paths of the settings, disks and interfaces that this machine loses with another `node.yaml`.
+    pub fn removals(&self, wanted: &Self) -> Result<Vec<String>, String> {
+        let read = |definition: &Self| -> Result<_, String> {
+            let config = Self::new(definition.node_file.clone()).config()?;
+            let written =
+                definition.document()?.machine_section(&definition.node_file, &config.name);
+            Ok((written, serde_json::json!(config.host.as_written())))
+        };
+        let (before, after) = (read(self)?, read(wanted)?);
+        let mut paths = BTreeSet::from_iter(removed_values("machine", &before.0, &after.0));
+        // The file may replace the network of the platform.
+        paths.extend(removed_values("", &before.1, &after.1));
+        Ok(paths.into_iter().collect())
     }
 }
 

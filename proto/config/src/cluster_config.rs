@@ -8,6 +8,7 @@ use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
 use super::api_access::ApiAccess;
+use super::blanks;
 use super::check;
 use super::components;
 use super::dns;
@@ -25,7 +26,7 @@ use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
 use super::manifests::{self, Manifest};
 use super::os::HostConfig;
 use super::patches::Patches;
-use super::problem::{ConfigError, Problems};
+use super::problem::{ConfigError, ConfigProblem, Problems};
 use super::registry_config;
 use super::rules;
 use super::snapshots::SnapshotSchedule;
@@ -45,6 +46,8 @@ pub struct ClusterConfig {
     /// The name of each file with its patches, in the order of the names.
     patches: Vec<(String, Patches)>,
     has_newer_syntax: bool,
+    /// Each with the name of its file.
+    blanks: Vec<(String, ConfigProblem)>,
 }
 
 /// The settings of one node.
@@ -112,7 +115,8 @@ impl ClusterConfig {
             let mut problems = Problems::default();
             check_bounds(name, files.len(), bytes, &mut problems);
             let file = if problems.is_empty() { read(text, &mut problems) } else { None };
-            if let Some((base, patches)) = file {
+            if let Some((base, patches, blanks)) = file {
+                found.blanks.extend(blanks.into_iter().map(|blank| (name.clone(), blank)));
                 found.base.merge_disjoint(&base, "", &mut |path, line| {
                     let first = origins.get(path).cloned().unwrap_or_default();
                     problems.add(line, path, format!("is set in {first} too"));
@@ -279,15 +283,38 @@ impl ClusterConfig {
         access
     }
 
-    /// Returns, for each file, which of its patches select a node. The files may be redacted.
-    pub(super) fn selection(files: &ConfigFiles, name: &NodeName, role: Role) -> Vec<Vec<bool>> {
+    /// Returns a line for each blank condition of a selector, and for each blank value in a patch.
+    pub fn blanks(&self) -> Vec<String> {
+        self.new_blanks(&Self::default())
+    }
+
+    /// The same, without those that the stored version has already, at whichever line.
+    pub fn new_blanks(&self, stored: &Self) -> Vec<String> {
+        fn field(blank: &ConfigProblem) -> &str {
+            blanks::below_patches(&blank.path).unwrap_or(&blank.path)
+        }
+        let mut known: Vec<_> = stored.blanks.iter().map(|(_, blank)| field(blank)).collect();
+        let new = self.blanks.iter().filter(|(_, blank)| {
+            let at = known.iter().position(|other| *other == field(blank));
+            at.map(|at| known.swap_remove(at)).is_none()
+        });
+        new.map(|(file, blank)| format!("{file}:{blank}")).collect()
+    }
+
+    /// Reads the valid parts of files, which may be redacted.
+    pub(super) fn unchecked(files: &ConfigFiles) -> Self {
         let mut config = Self::default();
         for (file, text) in files {
-            let (base, patches) = read(text, &mut Problems::default()).unwrap_or_default();
+            let (base, patches, _) = read(text, &mut Problems::default()).unwrap_or_default();
             config.base.merge_disjoint(&base, "", &mut |_, _| {});
             config.patches.push((file.clone(), patches));
         }
-        let labels = config.settings(name, role).labels;
+        config
+    }
+
+    /// Returns, for each file, which of its patches select a node.
+    pub(super) fn selected(&self, name: &NodeName, role: Role) -> Vec<Vec<bool>> {
+        let labels = self.settings(name, role).labels;
         let of_file = |(_, patches): &(String, Patches)| {
             let selecting: Vec<_> =
                 patches.of_name(name).filter(|patch| patch.selects(role, &labels)).collect();
@@ -296,7 +323,7 @@ impl ClusterConfig {
                 .map(|patch| selecting.iter().any(|one| std::ptr::eq(*one, patch)))
                 .collect()
         };
-        config.patches.iter().map(of_file).collect()
+        self.patches.iter().map(of_file).collect()
     }
 
     /// Returns the place, `FILE:LINE`, of each patch that selects none of these nodes.
@@ -399,9 +426,10 @@ fn check_bounds(name: &str, files: usize, bytes: usize, problems: &mut Problems)
     }
 }
 
-/// Reads one file: the document without its patches, and the patches.
-fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
+/// Reads one file: the document without its patches, the patches, and the blanks.
+fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches, Vec<ConfigProblem>)> {
     let mut root = tree::load(text, problems)?;
+    let blanks = blanks::find(&root, problems);
     check::document(&mut root, &CLUSTER_CONFIG, &|_| Ok(()), problems);
     let patches = Patches::read(&root, &CLUSTER_CONFIG, problems);
     rules::missing_in_items(&CLUSTER_CONFIG, &root, "", "", problems);
@@ -412,7 +440,7 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches)> {
     manifests::check_names(&root, problems);
     components::check(&root, problems);
     root.remove(PATCHES.path());
-    Some((root, patches))
+    Some((root, patches, blanks))
 }
 
 /// Records the file that has each value.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::blanks;
 use super::check::{self, CheckToken};
 use super::effective::NodeConfig;
 use super::fields::NODE_FILE;
@@ -10,9 +11,10 @@ use super::fields::cluster::FOUNDERS;
 use super::fields::machine::{HOSTNAME, ROLE, TOKEN};
 use super::fields::patches::{PATCH, PATCHES};
 use super::limits::MAX_BYTES;
-use super::patches::Patches;
-use super::problem::{ConfigError, Problems};
+use super::patches::{Patch, Patches};
+use super::problem::{ConfigError, ConfigProblem, Problems};
 use super::rules;
+use super::source::to_json;
 use super::tree::{self, YamlNode};
 use muster_types::{NodeName, Role};
 
@@ -23,6 +25,7 @@ pub struct ConfigDocument {
     /// The document before any patch is applied.
     base: YamlNode,
     patches: Patches,
+    blanks: Vec<ConfigProblem>,
 }
 
 impl ConfigDocument {
@@ -59,6 +62,7 @@ impl ConfigDocument {
             return None;
         }
         let mut root = tree::load(text, problems)?;
+        let blanks = blanks::find(&root, problems);
         prepare(&mut root);
         if matches!(root.value, tree::Value::Null) {
             problems.add(1, "", "is empty; create one with `musterctl init`");
@@ -70,7 +74,7 @@ impl ConfigDocument {
         let patches = Patches::read(&root, &NODE_FILE, problems);
         rules::check(&root, problems);
         root.remove(PATCHES.path());
-        let document = Self { base: root, patches };
+        let document = Self { base: root, patches, blanks };
         // A patched node can only be checked once every single field is valid.
         if problems.is_empty() {
             document.check_named_nodes(problems);
@@ -87,7 +91,25 @@ impl ConfigDocument {
         let patched = self.patched(name);
         rules::hostname(&patched, name, &mut problems);
         let checked = rules::check(&patched, &mut problems);
-        problems.finish(checked.map(|document| NodeConfig::read(document, name.clone())))
+        let config = checked.map(|document| NodeConfig::read(document, name.clone()));
+        problems.finish(config.map(|config| NodeConfig { blanks: self.blanks.clone(), ..config }))
+    }
+
+    /// Returns the section `machine` of a node as it is written in `text`, which is this document's. It has neither
+    /// the token nor the CA, which a member does not need.
+    pub fn machine_section(&self, text: &str, name: &NodeName) -> serde_json::Value {
+        let root = tree::load(text, &mut Problems::default()).unwrap_or_default();
+        let items = root.get(PATCHES.path()).map_or(&[][..], YamlNode::items).iter();
+        let changes = items.filter_map(|item| item.get(PATCH.entry().local_path()));
+        let (mut tree, selecting) = (root.clone(), self.selecting(name));
+        for (patch, change) in self.patches.all().zip(changes) {
+            if selecting.iter().any(|one| std::ptr::eq(*one, patch)) {
+                tree.merge(change);
+            }
+        }
+        tree.remove_at(TOKEN.path());
+        tree.remove_at("machine.ca");
+        tree.get("machine").map(to_json).unwrap_or_default()
     }
 
     /// Names the part of the document that decides the role of the node with that name.
@@ -126,19 +148,23 @@ impl ConfigDocument {
         self
     }
 
-    /// The base with every patch that selects the name, in file order. Patches that select by role
-    /// see the role set by the base and the name-only patches.
-    fn patched(&self, name: &NodeName) -> YamlNode {
+    /// The patches that select the name, in file order. Those that select by role see the role set by the base and
+    /// the name-only patches.
+    fn selecting(&self, name: &NodeName) -> Vec<&Patch> {
         let mut by_name = self.base.clone();
         for patch in self.patches.of_name(name).filter(|patch| patch.role.is_none()) {
             by_name.merge(&patch.change);
         }
         let role = ROLE.find(&by_name);
+        let of_name = self.patches.of_name(name);
+        of_name.filter(|patch| patch.role.is_none() || patch.role == role).collect()
+    }
+
+    /// The base with every patch that selects the name.
+    fn patched(&self, name: &NodeName) -> YamlNode {
         let mut tree = self.base.clone();
-        for patch in self.patches.of_name(name) {
-            if patch.role.is_none() || patch.role == role {
-                tree.merge(&patch.change);
-            }
+        for patch in self.selecting(name) {
+            tree.merge(&patch.change);
         }
         tree
     }

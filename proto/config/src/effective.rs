@@ -18,6 +18,7 @@ use super::checked::CheckedDocument;
 use super::fields::{authorities, cluster, machine};
 use super::kubernetes::KubernetesConfig;
 use super::os::{HostConfig, InstallConfig};
+use super::problem::{ConfigError, ConfigProblem};
 use super::value::HostPort;
 use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
 
@@ -42,6 +43,8 @@ pub struct NodeConfig {
     /// Settings that Muster OS applies.
     pub host: HostConfig,
     pub install: InstallConfig,
+    /// Blank conditions of selectors and blank values in patches, in the whole document.
+    pub blanks: Vec<ConfigProblem>,
 }
 
 /// Settings that are the same for every node.
@@ -140,7 +143,14 @@ impl NodeConfig {
             state_dir: document.get(&machine::STATE_DIR),
             host: HostConfig::read(document.tree()),
             install: InstallConfig::read(document.tree()),
+            blanks: Vec::new(),
         }
+    }
+
+    /// Refuses the blanks. Only the file that a member already has may keep them.
+    pub fn check_blanks(&self) -> Result<(), ConfigError> {
+        let problems = self.blanks.clone();
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
     }
 
     /// Settings that must be equal on every founder, keyed by their path in the document. Only

@@ -149,9 +149,9 @@ impl HostConfig {
         }
     }
 
-    /// Every setting as text, by its path in the document.
-    pub fn values(&self) -> BTreeMap<String, String> {
-        let all = [
+    /// Returns each field with its path; null if the document lacks it.
+    fn all(&self) -> [(&'static str, Value); 9] {
+        [
             (fields::INTERFACES.path(), json!(self.interfaces)),
             (fields::NAMESERVERS.path(), json!(self.nameservers)),
             (fields::SEARCH_DOMAINS.path(), json!(self.search_domains)),
@@ -161,9 +161,24 @@ impl HostConfig {
             (fields::KERNEL_ARGS.path(), json!(self.kernel_args)),
             (fields::DISKS.path(), json!(self.disks)),
             (fields::EXTENSIONS.path(), json!(self.extensions)),
-        ];
-        let given = all.into_iter().filter(|(_, value)| !value.is_null());
+        ]
+    }
+
+    /// Returns true for a field that both documents have. The cluster's value replaces that of `node.yaml`.
+    pub fn has(path: &str) -> bool {
+        Self::default().all().iter().any(|(field, _)| *field == path)
+    }
+
+    /// Every setting as text, by its path in the document.
+    pub fn values(&self) -> BTreeMap<String, String> {
+        let given = self.all().into_iter().filter(|(_, value)| !value.is_null());
         given.map(|(path, value)| (path.to_owned(), show(&value))).collect()
+    }
+
+    /// Every setting that is not empty, as a document has it, by its path.
+    pub fn as_written(&self) -> BTreeMap<String, Value> {
+        let all = self.all().into_iter();
+        all.filter_map(|(path, value)| Some((path.to_owned(), written("", value)?))).collect()
     }
 
     /// Returns the paths of the settings that only Muster OS knows. Any system checks the names of interfaces.
@@ -181,6 +196,24 @@ impl HostConfig {
     /// Returns true if the setting at this path takes effect at a boot.
     pub fn needs_reboot(path: &str) -> bool {
         NODE_FILE.fields().any(|one| one.path() == path && one.disturbs() == ChangeImpact::Reboot)
+    }
+}
+
+/// Returns the value of a key in the form of a document; `None` if it is empty.
+fn written(key: &str, value: Value) -> Option<Value> {
+    match value {
+        Value::Null => None,
+        Value::Bool(enabled) if key == "stp" => Some(json!({ "enabled": enabled })),
+        Value::Array(items) => {
+            let items: Vec<_> = items.into_iter().filter_map(|item| written("", item)).collect();
+            (!items.is_empty()).then(|| items.into())
+        }
+        Value::Object(pairs) => {
+            let pair = |(key, value): (String, Value)| written(&key, value).map(|own| (key, own));
+            let pairs: serde_json::Map<_, _> = pairs.into_iter().filter_map(pair).collect();
+            (!pairs.is_empty()).then(|| pairs.into())
+        }
+        scalar => Some(scalar),
     }
 }
 

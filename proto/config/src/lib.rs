@@ -7,6 +7,7 @@
 //! The tables in `fields` have one entry per field. Everything else follows from it.
 
 mod api_access;
+mod blanks;
 mod check;
 mod checked;
 mod cluster_config;
@@ -43,6 +44,7 @@ mod redact;
 mod registries;
 mod registry_config;
 mod registry_values;
+mod removals;
 mod rules;
 mod schema;
 mod secret;
@@ -60,6 +62,7 @@ mod workers;
 mod write;
 
 pub use api_access::{ApiAccess, FloatingAddresses};
+pub use blanks::{BLANK_VALUE, blanks};
 pub use check::managed_elsewhere;
 pub use cluster_config::{
     ClusterConfig, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust, RequiredDevices,
@@ -86,10 +89,11 @@ pub use os::{
     HostConfig, InstallConfig, InterfaceConfig, KernelModule, MACHINE, RouteConfig, VlanConfig,
 };
 pub use problem::{ConfigError, ConfigProblem};
-pub use redact::redact;
+pub use redact::{redact, redact_changes};
 pub use registries::ANY_REGISTRY;
 pub use registry_config::{RegistryAuth, RegistryConfig, RegistryConfigs};
 pub use registry_values::{DOCKER_HUB, DOCKER_HUB_HOST};
+pub use removals::{removed_settings, removed_values};
 pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshots::SnapshotSchedule;

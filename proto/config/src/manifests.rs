@@ -19,6 +19,14 @@ pub struct Manifest {
     pub source: ManifestSource,
 }
 
+impl Manifest {
+    /// Returns true if the setting with this path is a manifest.
+    pub fn has(path: &str) -> bool {
+        let lists = [MANIFEST_FILES.path(), UPLOADS.path(), INLINE_MANIFESTS.path()];
+        lists.iter().any(|list| path.starts_with(list))
+    }
+}
+
 /// The place of a manifest's text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ManifestSource {

@@ -30,7 +30,8 @@ impl NodeDocument {
         effective.merge(&difference::merged(files));
         effective.remove(PATCHES.path());
         let mut inherited = effective.clone();
-        for (text, selection) in files.values().zip(ClusterConfig::selection(files, name, role)) {
+        let selected = ClusterConfig::unchecked(files).selected(name, role);
+        for (text, selection) in files.values().zip(selected) {
             let root = load(text);
             let selecting = patches(&root).iter().zip(selection).filter(|(_, selects)| *selects);
             for (item, _) in selecting {

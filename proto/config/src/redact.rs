@@ -1,6 +1,7 @@
 //! The configuration without its secrets, for operators who may read it and not more.
 
 use muster_types::ConfigFiles;
+use serde_json::Value as Json;
 
 use super::cluster_config::NodeSettings;
 use super::fields::CLUSTER_CONFIG;
@@ -12,7 +13,9 @@ use super::fields::settings::{FILE_CONTENT, SYSCTLS};
 use super::fields::telemetry::LOG_TAGS;
 use super::manifests::ManifestSource;
 use super::problem::Problems;
+use super::removals::name_of;
 use super::shape::{Map, Shape};
+use super::source::to_json;
 use super::tree::{self, Value, YamlNode};
 use super::value::REDACTED;
 use super::write;
@@ -21,17 +24,57 @@ use super::write;
 /// drop-ins and manifests, the keys among the kernel's parameters, the tags of logs, the credentials and certificates of
 /// registries, and what this version does not know.
 pub fn redact(files: &ConfigFiles) -> ConfigFiles {
+    redact_changes(files, &ConfigFiles::new())
+}
+
+/// Like [`redact`]. A value that differs from the one in `before` is `REDACTED (changed)`.
+pub fn redact_changes(files: &ConfigFiles, before: &ConfigFiles) -> ConfigFiles {
+    let load = |text: &String| tree::load(text, &mut Problems::default());
     let redacted = files.iter().map(|(name, text)| {
-        let root = tree::load(text, &mut Problems::default());
-        let mut root = root.unwrap_or_else(redacted);
-        strip(&mut root, CLUSTER_CONFIG.shape());
-        (name.clone(), write::document(&root))
+        let mut shown = load(text).unwrap_or_else(redacted);
+        let compared = before.get(name).and_then(load).map(|old| [&old, &shown].map(to_json));
+        strip(&mut shown, CLUSTER_CONFIG.shape());
+        if let Some([old, new]) = compared {
+            mark_changes(&mut shown, &old, &new);
+        }
+        (name.clone(), write::document(&shown))
     });
     redacted.collect()
 }
 
+/// `shown` is the redacted copy of `new`.
+fn mark_changes(shown: &mut YamlNode, old: &Json, new: &Json) {
+    match &mut shown.value {
+        _ if old.is_null() || old == new => {}
+        Value::Scalar { text, .. } if text.as_str() == REDACTED => text.push_str(" (changed)"),
+        Value::Map(pairs) => {
+            for pair in pairs {
+                mark_changes(&mut pair.node, &old[&pair.key], &new[&pair.key]);
+            }
+        }
+        Value::List(items) => {
+            let earlier = old.as_array().map_or(&[][..], Vec::as_slice);
+            for (at, item) in items.iter_mut().enumerate() {
+                // Two patches may have the same `match`, so the same position comes first.
+                let (name, mut candidates) =
+                    (name_of(&new[at]), earlier.get(at).into_iter().chain(earlier));
+                let same = candidates.find(|other| name_of(other) == name);
+                mark_changes(item, same.unwrap_or(&Json::Null), &new[at]);
+            }
+        }
+        Value::Null | Value::Scalar { .. } | Value::Leaf(_) => {}
+    }
+}
+
 fn redacted() -> YamlNode {
     YamlNode { line: 0, value: Value::Scalar { text: REDACTED.to_owned().into(), quoted: false } }
+}
+
+/// Leaves null, with which a patch removes the value.
+fn hide(node: &mut YamlNode) {
+    if !matches!(node.value, Value::Null) {
+        *node = redacted();
+    }
 }
 
 /// Replaces the secrets below a mapping.
@@ -53,13 +96,13 @@ fn strip(node: &mut YamlNode, known: &Map) {
             }
             (Some(Shape::Value(entry)), Value::Map(values)) if entry.path() == SYSCTLS.path() => {
                 let secrets = values.iter_mut().filter(|value| is_secret(&value.key));
-                secrets.for_each(|value| value.node = redacted());
+                secrets.for_each(|value| hide(&mut value.node));
             }
             (Some(Shape::Value(entry)), Value::Map(values))
                 if [ENV.path(), LOG_TAGS.path(), DROP_INS.path()].contains(&entry.path()) =>
             {
                 for value in values {
-                    value.node = redacted();
+                    hide(&mut value.node);
                 }
             }
             (Some(Shape::Value(entry)), _)
@@ -143,6 +186,20 @@ patches:
             assert!(text.contains(kept), "{kept}: {text}");
         }
         assert_eq!(shown["b.yaml"], "REDACTED\n");
+    }
+
+    #[test]
+    fn each_changed_secret_is_marked_and_not_shown() {
+        let files = |text: &str| ConfigFiles::from([("a.yaml".to_owned(), text.to_owned())]);
+        assert_eq!(redact_changes(&files(TEXT), &files(TEXT)), redact(&files(TEXT)));
+        for secret in ["secret-2", "secret-3", "secret-4", "secret-5"] {
+            let shown = redact_changes(&files(&TEXT.replace(secret, "secret-0")), &files(TEXT));
+            let text = &shown["a.yaml"];
+            assert!(text.matches("(changed)").count() == 1 && !text.contains("secret"), "{text}");
+        }
+        let first =
+            TEXT.replace("files: [{path: /etc/a", "files: [{path: /c, content: c}, {path: /etc/a");
+        assert_eq!(redact_changes(&files(&first), &files(TEXT)), redact(&files(&first)));
     }
 
     /// A configuration that was saved and applied again would have replaced every secret.

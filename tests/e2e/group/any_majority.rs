@@ -116,7 +116,7 @@ fn apply(cluster: &LabCluster, node: &str, label: &str, kilobytes: usize) -> Res
     let comment = format!("# {}\n", "x".repeat(97)).repeat(kilobytes * 10);
     std::fs::write(&path, format!("machine: {{nodeLabels: {{step: {label}}}}}\n{comment}"))?;
     cluster
-        .ctl_at(node, &["config", "apply", "-f", &path.display().to_string()])?
+        .ctl_at(node, &["config", "apply", "-f", &path.display().to_string(), "--yes"])?
         .success()
         .map(drop)
 }

@@ -118,7 +118,7 @@ fn apply_without_reply(
     let reply = thread::scope(|scope| {
         let apply = scope.spawn(|| {
             cluster.run(&format!(
-                "config apply --no-preview -e {endpoints} --timeout 60s -f {file} --message {round} -o json"
+                "config apply --no-preview --yes -e {endpoints} --timeout 60s -f {file} --message {round} -o json"
             ))
         });
         eventually("the first change", || {

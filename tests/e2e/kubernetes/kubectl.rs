@@ -21,12 +21,15 @@ pub(super) fn until_ready(cluster: &LabCluster) -> Result<Kubectl> {
     Kubectl::new(cluster, &[])
 }
 
-/// Makes this the cluster's configuration.
+/// Makes this the cluster's configuration, also if it removes settings or has problems on purpose.
 pub(super) fn configure(cluster: &LabCluster, text: &str) -> Result<()> {
     let file = cluster.operator.dir().join("config.yaml");
     std::fs::write(&file, text)?;
     eventually("the configuration", || {
-        cluster.ctl(&["config", "apply", "-f", &file.display().to_string()])?.success().map(drop)
+        cluster
+            .run(&format!("config apply --yes --no-preview -f {}", file.display()))?
+            .success()
+            .map(drop)
     })
 }
 

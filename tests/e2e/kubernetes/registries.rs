@@ -125,7 +125,7 @@ fn pulls_work_at_once_and_pods_after_a_rollout(
     let before = pid(node, "containerd")?;
     fs::write(&file, settings.to_string())?;
     let mut shown = cluster.run(&format!("config diff -f {}", file.display()))?.out;
-    shown += &cluster.run(&format!("config apply -f {}", file.display()))?.success()?;
+    shown += &cluster.run(&format!("config apply --yes -f {}", file.display()))?.success()?;
     ensure!(shown.contains("needs a restart of containerd"), "{shown}");
     let images = [format!("{registry}/web:1"), "mirrored.example/web:1".to_owned()];
     for image in &images {

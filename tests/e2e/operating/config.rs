@@ -97,7 +97,7 @@ fn every_node_applies_a_version_restores_drift_and_returns_to_an_earlier_one() {
 
         let diff = cluster.ctl(&["config", "diff", "2"])?;
         ensure!(diff.code == Some(2) && diff.out.contains("+patches:"), "{diff:?}");
-        cluster.ctl(&["config", "rollback", "1"])?.success()?;
+        cluster.ctl(&["config", "rollback", "1", "--yes"])?.success()?;
         until_parameter(&cluster, &all, DEFAULT)?;
         let history = cluster.ctl(&["config", "history"])?.success()?;
         ensure!(history.lines().count() == 5 && history.contains("longer paths"), "{history}");
@@ -168,7 +168,8 @@ fn a_file_is_restored_compared_and_never_shown(cluster: &LabCluster) -> Result<(
             &json!({"patches": [{"match": {"role": "worker"}, "patch": change}]}).to_string(),
         )
     };
-    let applied = cluster.ctl(&["apply", "-f", &with("hunter2")?, "-o", "json"])?.success()?;
+    let applied =
+        cluster.ctl(&["apply", "-f", &with("hunter2")?, "--yes", "-o", "json"])?.success()?;
     ensure!(!applied.contains("hunter2"), "{applied}");
     let until_written = || {
         eventually("the file", || {
@@ -180,8 +181,8 @@ fn a_file_is_restored_compared_and_never_shown(cluster: &LabCluster) -> Result<(
     std::fs::write(&path, "by hand")?;
     cluster.ctl(&["config", "diff", "--show-secrets", "-f", &with("hunter2")?])?.success()?;
     cluster.ctl(&["config", "diff", "--show-secrets", "-f", &with("another")?])?.failure(2)?;
-    let unknown = cluster.ctl(&["config", "diff", "-f", &with("another")?])?.failure(1)?;
-    ensure!(unknown.contains("--show-secrets"), "{unknown}");
+    let hidden = cluster.ctl(&["config", "diff", "-f", &with("another")?])?;
+    ensure!(hidden.code == Some(2) && !hidden.out.contains("hunter2"), "{hidden:?}");
     until_written()?;
     eventually("the event, and the digests", || {
         let events = cluster.run("events -n worker-1")?.success()?;
@@ -210,6 +211,7 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
             &["apply", "-f", &tried][..],
             &["apply", "-f", &tried, "--dry-run"],
             &["config", "patch", "-f", &tried],
+            &["config", "patch", "-f", &tried, "--dry-run"],
             &["apply", "-f", &confirmed],
         ] {
             let refused = cluster.ctl(other)?.failure(1)?;

@@ -13,6 +13,7 @@ mod names;
 mod ports;
 mod python_client;
 mod releases;
+mod removals;
 mod start;
 mod stderr;
 mod talos;

@@ -106,7 +106,7 @@ fn every_node_gets_a_release_from_the_others_also_after_a_restart_half_way() {
         let key = cluster.operator.dir().join("next.key").display().to_string();
         let public = cluster.ctl(&["release", "keygen", &key])?.success()?;
         let keys = format!("cluster: {{releases: {{keys: [{}]}}}}", public.trim());
-        cluster.ctl(&["config", "patch", "-p", &keys])?.success()?;
+        cluster.ctl(&["config", "patch", "-p", &keys, "--yes"])?.success()?;
         cluster.ctl(&["release", "sign", &release, "--key", &key])?.success()?;
         let signatures = |node: &str| fs::read(stored(node).join("head.tar")).unwrap_or_default();
         let former = signatures("cp-1");

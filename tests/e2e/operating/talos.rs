@@ -155,23 +155,24 @@ fn no_change_of_the_configuration_surprises() {
         let reboot = shell(&cluster, reboot)?.failure(1)?;
         ensure!(reboot.contains("to reboot has applied") && reboot.contains("driver"), "{reboot}");
         write(&cluster, "bad.yaml", "machine: {sysctls: {net.ipv4.none: 1}}")?;
-        let warned = shell(&cluster, "musterctl config apply -f bad.yaml")?.success()?;
-        ensure!(warned.contains("! worker-1: net/ipv4/none"), "{warned}");
-        write(&cluster, "bad.yaml", "machine: {sysctls: {net.ipv4.none: 2}}")?;
-        let silent =
-            shell(&cluster, "musterctl config apply -f bad.yaml --no-preview")?.success()?;
-        ensure!(silent.contains("1 -> 2") && !silent.contains('!'), "{silent}");
-        let failed = shell(&cluster, "musterctl config apply -f bad.yaml --wait")?.failure(1)?;
+        let stopped = shell(&cluster, "musterctl config apply -f bad.yaml --yes")?.failure(1)?;
+        ensure!(stopped.contains("worker-1: net/ipv4/none"), "{stopped}");
+        let forced = "musterctl config apply -f bad.yaml --yes --no-preview";
+        let silent = shell(&cluster, forced)?.success()?;
+        ensure!(
+            silent.contains("+ machine.sysctls.net.ipv4.none") && !silent.contains('!'),
+            "{silent}"
+        );
+        let failed = shell(&cluster, "musterctl config apply -f bad.yaml --no-preview --wait")?
+            .failure(1)?;
         ensure!(failed.contains("not every node could apply it"), "{failed}");
 
         cluster.kill("worker-1")?;
-        write(&cluster, "empty.yaml", "")?;
-        let late = shell(&cluster, "musterctl config apply -f empty.yaml --wait --timeout 3s")?;
+        write(&cluster, "none.yaml", "{}")?;
+        let late =
+            shell(&cluster, "musterctl config apply -f none.yaml --yes --wait --timeout 3s")?;
         let late = late.failure(3)?;
-        ensure!(
-            late.contains("empty.yaml has no settings") && late.contains("worker-1: "),
-            "{late}"
-        );
+        ensure!(late.contains("worker-1: "), "{late}");
         Ok(())
     });
 }

@@ -124,7 +124,7 @@ fn a_new_cluster_is_upgraded_by_one_command_and_bad_input_changes_nothing() {
         ensure!(rollouts["rollouts"].as_array().map(Vec::len) == Some(2), "{rollouts}");
 
         // Keys that an admin has removed do not come back.
-        ctl(&cluster, r#"config patch -p {"cluster":{"releases":null}}"#)?.success()?;
+        ctl(&cluster, r#"config patch --yes -p {"cluster":{"releases":null}}"#)?.success()?;
         refused(&cluster, &upgrade, "trusts no release key")
     });
 }

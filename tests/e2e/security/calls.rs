@@ -27,6 +27,17 @@ const fn row(
     Row { call, line, alone, in_cluster }
 }
 
+macro_rules! without_settings {
+    ($command:literal) => {
+        concat!(
+            $command,
+            " --yes -f ",
+            env!("CARGO_MANIFEST_DIR"),
+            "/e2e/security/no-settings.yaml"
+        )
+    };
+}
+
 pub(super) const CREATE_TOKEN: &str = "token create --role worker";
 
 const ADD_OPERATOR: &str = "operator add guest --key ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH --role reader";
@@ -102,10 +113,10 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::ListOperators, "get operators", 0, &[0]),
     row(OperatorMethod::ListAudit, "audit", 0, &[0]),
     row(OperatorMethod::UploadManifest, UPLOAD, 0, &[0]),
-    row(OperatorMethod::ApplyConfig, "config apply -f /dev/null", 0, &[0]),
-    row(OperatorMethod::ApplyConfig, "apply -f /dev/null", 0, &[0]),
-    row(OperatorMethod::ApplyConfig, r#"config patch -p {"machine":null}"#, 0, &[0]),
-    row(OperatorMethod::ApplyConfig, "apply-config -f /dev/null", 0, &[0]),
+    row(OperatorMethod::ApplyConfig, without_settings!("config apply"), 0, &[0]),
+    row(OperatorMethod::ApplyConfig, without_settings!("apply"), 0, &[0]),
+    row(OperatorMethod::ApplyConfig, r#"config patch --yes -p {"machine":null}"#, 0, &[0]),
+    row(OperatorMethod::ApplyConfig, without_settings!("apply-config"), 0, &[0]),
     row(OperatorMethod::ApplyConfig, r#"patch mc -n cp-1 -p {"machine":{}}"#, 0, &[0]),
     row(OperatorMethod::ConfirmConfig, "config confirm", 0, &[0]),
     row(OperatorMethod::GetConfig, "config get", 0, &[0]),

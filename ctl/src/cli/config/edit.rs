@@ -9,8 +9,9 @@ use muster_config::ClusterConfig;
 use muster_types::ConfigFiles;
 use tokio::process::Command;
 
-use super::apply::{ApplyOptions, review_and_apply};
 use super::fetch::{Secrets, fetch};
+use super::options::ApplyOptions;
+use super::review::review_and_apply;
 use super::talos::inherit::overridden;
 use super::talos::merge::yaml;
 use super::{files, machine};
@@ -112,7 +113,7 @@ impl Edit {
         };
         let edited = match targets.first() {
             Some(node) => machine::with_document(&before, node, &paths[0]),
-            None => files::read_checked(directory.path()).map_err(Into::into),
+            None => files::read_changed(directory.path(), &texts).map_err(Into::into),
         };
         let edited = match edited {
             Ok(edited) => edited,

@@ -1,6 +1,8 @@
-//! Fetches a version of the configuration.
+//! Fetches a version of the configuration, and the nodes that it is for.
 
-use muster_messages::operator::{ConfigRevision, GetConfigRequest};
+use muster_messages::hello::NodeRole;
+use muster_messages::operator::{ConfigRevision, GetConfigRequest, Member};
+use muster_types::{NodeName, Role};
 
 use crate::client::{ApiClient, CallError, CallIdempotency};
 
@@ -27,11 +29,45 @@ pub(super) async fn fetch(
     version: u64,
     secrets: Secrets,
 ) -> Result<ConfigRevision, CallError> {
-    let message = GetConfigRequest { version, show_secrets: secrets == Secrets::Shown };
+    let message =
+        GetConfigRequest { version, show_secrets: secrets == Secrets::Shown, compare_with: 0 };
+    Ok(get(api, what, message).await?.0)
+}
+
+/// Fetches a redacted version in which the values that differ from version `other` are marked. `None` if the node is
+/// too old for that.
+pub(super) async fn fetch_compared(
+    api: &mut ApiClient,
+    what: &'static str,
+    version: u64,
+    other: u64,
+) -> Result<Option<ConfigRevision>, CallError> {
+    let message = GetConfigRequest { version, show_secrets: false, compare_with: other };
+    let (revision, is_compared) = get(api, what, message).await?;
+    Ok(is_compared.then_some(revision))
+}
+
+async fn get(
+    api: &mut ApiClient,
+    what: &'static str,
+    message: GetConfigRequest,
+) -> Result<(ConfigRevision, bool), CallError> {
     let reply = api
         .call(CallIdempotency::Idempotent, what, message, async |client, request| {
             client.get_config(request).await
         })
         .await?;
-    reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))
+    let revision = reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))?;
+    Ok((revision, reply.is_compared))
+}
+
+/// Returns the name and the role of every member.
+pub(super) async fn members(api: &mut ApiClient) -> Result<Vec<(NodeName, Role)>, CallError> {
+    let members = api.list_members_for("find the nodes").await?.members;
+    let nodes: Option<_> = members.iter().map(name_and_role).collect();
+    nodes.ok_or_else(|| api.invalid_reply("a member has no name or no role"))
+}
+
+pub(super) fn name_and_role(member: &Member) -> Option<(NodeName, Role)> {
+    Some((member.name.parse().ok()?, NodeRole::role_of(member.role)?))
 }

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_config::{ClusterConfig, ConfigFilesError, MAX_BYTES, SourceNode};
+use muster_config::{BLANK_VALUE, ClusterConfig, ConfigFilesError, MAX_BYTES, SourceNode};
 use muster_messages::operator::ConfigFile;
 use muster_types::ConfigFiles;
 use similar::TextDiff;
@@ -20,9 +19,7 @@ pub(super) const SINGLE_FILE: &str = "cluster.yaml";
 /// Path that stands for the standard input.
 pub(super) const STDIN: &str = "-";
 
-/// Completes the place of a key of a patch without any text after it.
-pub(super) const BLANK_REMOVES: &str =
-    "has no value, which removes the setting; if that is meant, write null";
+const WITHOUT_SETTINGS: &str = "try: to remove all of its settings, write {} and add --yes";
 
 /// Error of reading the files.
 #[derive(Debug, thiserror::Error)]
@@ -31,17 +28,15 @@ pub(crate) enum ConfigInputError {
     File(#[from] FileError),
     #[error("cannot read the directory {}", .0.display())]
     Directory(PathBuf, #[source] io::Error),
-    #[error(
-        "{} has no file that ends in .yaml or .yml\n\
-         try: for a configuration without settings, an empty file cluster.yaml",
-        .0.display()
-    )]
+    #[error("{} has no file that ends in .yaml or .yml\n{WITHOUT_SETTINGS}", .0.display())]
     NoFiles(PathBuf),
     #[error(
-        "the input is empty, perhaps because the command before the pipe has failed\n\
-         try: for a configuration without settings, an empty file cluster.yaml"
+        "{0} is empty, perhaps because the command that writes it has failed; nothing was changed\n\
+         {WITHOUT_SETTINGS}"
     )]
-    EmptyInput,
+    Empty(String),
+    #[error("a key has no value, perhaps because a variable is not set; nothing was changed\n{}", .0.join("\n"))]
+    Blanks(Vec<String>),
     #[error("the configuration has mistakes; nothing was changed\n{0}")]
     Invalid(ConfigFilesError),
     #[error(
@@ -57,9 +52,10 @@ pub(crate) enum ConfigInputError {
 impl CommandError for ConfigInputError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Invalid(_) | Self::MachineDocument(_) | Self::RefusedAdditions(_) => {
-                ExitCode::Config
-            }
+            Self::Invalid(_)
+            | Self::MachineDocument(_)
+            | Self::RefusedAdditions(_)
+            | Self::Blanks(_) => ExitCode::Config,
             _ => ExitCode::Failed,
         }
     }
@@ -67,13 +63,21 @@ impl CommandError for ConfigInputError {
 
 /// Reads and checks the configuration at `path`; `-` is the standard input.
 pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
+    read_changed(path, &ConfigFiles::new())
+}
+
+/// Like [`read_checked`], for a copy of stored files. Those that are unchanged may be empty or have blanks.
+pub(super) fn read_changed(
+    path: &Path,
+    stored: &ConfigFiles,
+) -> Result<ConfigFiles, ConfigInputError> {
     let files = read(path)?;
     let shown = |name: &str| {
         if path.is_dir() { path.join(name) } else { path.to_owned() }.display().to_string()
     };
     let Err(mut error) = ClusterConfig::parse(&files) else {
-        for warning in files.iter().flat_map(|(name, text)| empty_values(&shown(name), text)) {
-            print_notice(&warning);
+        for (name, text) in files.iter().filter(|(name, text)| stored.get(*name) != Some(*text)) {
+            check_new(&shown(name), text)?;
         }
         return Ok(files);
     };
@@ -87,32 +91,31 @@ pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError>
     Err(ConfigInputError::Invalid(error))
 }
 
-/// Returns a warning for each empty value of a valid file that widens a selection or removes settings.
-fn empty_values(file: &str, text: &str) -> Vec<String> {
+/// Refuses what a failed template leaves of a valid file. jq and yq print `null` for a missing key.
+fn check_new(file: &str, text: &str) -> Result<(), ConfigInputError> {
     let documents = SourceNode::read_all(file, text).unwrap_or_default();
-    let Some(root) = documents.first().filter(|root| !root.is_empty()) else {
-        return vec![format!("{file} has no settings: any that it had before are removed")];
+    let Some(root) = documents.first() else {
+        let is_input = [STDIN, "/dev/stdin"].contains(&file);
+        return Err(ConfigInputError::Empty(if is_input { "the input" } else { file }.to_owned()));
     };
-    let mut warnings = Vec::new();
-    let (patches, sections): (Vec<_>, Vec<_>) =
-        root.pairs().iter().partition(|(key, _)| key == "patches");
-    for place in sections.iter().flat_map(|(_, section)| section.blanks()) {
-        warnings.push(format!("{place} has no value, so it is not set"));
+    let blanks = muster_config::blanks(text);
+    if !blanks.is_empty() {
+        let lines = blanks.iter().map(|blank| format!("{file}:{blank}"));
+        return Err(ConfigInputError::Blanks(lines.collect()));
     }
-    for patch in patches.iter().flat_map(|(_, list)| list.items()) {
-        let conditions = patch.at("match").into_iter().flat_map(SourceNode::pairs);
-        let labels = patch.at("match.labels").into_iter().flat_map(SourceNode::pairs);
-        for (_, empty) in conditions.chain(labels).filter(|(_, value)| value.is_empty()) {
-            warnings.push(format!(
-                "{} is empty, so the patch selects nodes regardless of it",
-                empty.place
-            ));
-        }
-        for place in patch.at("patch").into_iter().flat_map(SourceNode::blanks) {
-            warnings.push(format!("{place} {BLANK_REMOVES}"));
-        }
+    for place in root.blanks() {
+        print_notice(&format!("{place} has no value, so it is not set"));
     }
-    warnings
+    Ok(())
+}
+
+/// Refuses the keys of patches without any text after them.
+pub(super) fn reject_blanks<'a>(
+    patches: impl IntoIterator<Item = &'a SourceNode>,
+) -> Result<(), ConfigInputError> {
+    let places = patches.into_iter().flat_map(SourceNode::blanks);
+    let lines: Vec<_> = places.map(|place| format!("{place}: {BLANK_VALUE}")).collect();
+    if lines.is_empty() { Ok(()) } else { Err(ConfigInputError::Blanks(lines)) }
 }
 
 /// Returns the YAML files of a directory, and its subdirectories, each by name. Names every other file in a notice,
@@ -142,14 +145,7 @@ pub(super) fn skip(path: &Path, why: &str) {
 
 fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
     if path == Path::new(STDIN) || !path.is_dir() {
-        let text = read_text(path)?;
-        // A failed command before a pipe must not remove all settings. jq and yq print `null` for a missing key.
-        let is_pipe = path.metadata().is_ok_and(|found| found.file_type().is_fifo());
-        let is_empty = text.split_whitespace().all(|word| ["---", "null"].contains(&word));
-        if is_empty && (is_pipe || path == Path::new(STDIN)) {
-            return Err(ConfigInputError::EmptyInput);
-        }
-        return Ok([(SINGLE_FILE.to_owned(), text)].into());
+        return Ok([(SINGLE_FILE.to_owned(), read_text(path)?)].into());
     }
     let (paths, directories) = list(path)?;
     for directory in directories {
@@ -200,18 +196,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_empty_value_that_widens_or_removes_is_named() {
-        let text = "\
-machine:
-  sysctls:
-patches:
-  - match: {role: worker, name: null, labels: {zone: }}
-    patch: {machine: {files: , nodeLabels: null}}";
-        let warnings = empty_values("f", text);
-        let places: Vec<_> = warnings.iter().filter_map(|line| line.split(' ').nth(1)).collect();
-        let in_patch = ["match.name", "match.labels.zone", "patch.machine.files"];
-        assert_eq!(places[0], "machine.sysctls");
-        assert_eq!(places[1..], in_patch.map(|path| format!("patches[0].{path}")));
-        assert!(empty_values("f", "# nothing\n---\n")[0].starts_with("f has no settings"));
+    fn a_file_that_a_failed_template_leaves_is_refused_also_in_a_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, root) = (directory.path().join("b.yaml"), directory.path());
+        std::fs::write(root.join("a.yaml"), "machine: {nodeLabels: {a: b}}").unwrap();
+        let patch = |selector: &str, value: &str| {
+            format!(
+                "patches: [{{match: {{role: worker, name: {selector}}}, patch: {{machine: {{files: {value}}}}}}}]"
+            )
+        };
+        let empty = [
+            "",
+            " \n\t\n",
+            "# nothing\r\n",
+            "\u{feff}",
+            "\u{feff}---\n...\n",
+            "null\n",
+            "---\n~\n---\n",
+        ];
+        for text in empty.map(str::to_owned).into_iter().chain([patch("", "[]"), patch("a", "")]) {
+            std::fs::write(&file, &text).unwrap();
+            for path in [file.as_path(), root] {
+                let error = read_checked(path).unwrap_err();
+                let is_named =
+                    matches!(error, ConfigInputError::Empty(_) | ConfigInputError::Blanks(_));
+                assert!(is_named && error.to_string().contains("b.yaml"), "{text:?}: {error}");
+            }
+            read_changed(root, &read(root).unwrap()).unwrap();
+        }
+        for text in ["{}".to_owned(), patch("a", "null")] {
+            std::fs::write(&file, text).unwrap();
+            read_checked(root).unwrap();
+        }
     }
 }

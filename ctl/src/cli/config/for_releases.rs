@@ -3,8 +3,9 @@
 use muster_config::ReleaseTrust;
 use serde_json::Value;
 
-use super::apply::{ApplyOptions, apply};
 use super::fetch::{Secrets, fetch};
+use super::options::ApplyOptions;
+use super::review::review_and_apply;
 use super::{history, patch};
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallError};
@@ -32,15 +33,16 @@ pub(crate) async fn has_version_with_message(
     Ok(history::fetch(api).await?.iter().any(|version| version.message == message))
 }
 
-/// Like `config patch --message`, without output.
+/// Like `config patch --message --no-preview`, without output.
 pub(crate) async fn patch_with_message(
     api: &mut ApiClient,
     values: &str,
     message: &str,
 ) -> Result<(), CommandFailure> {
     let message = message.to_owned();
-    let options = ApplyOptions { message, ..ApplyOptions::default() };
+    let mut options = ApplyOptions { message, ..ApplyOptions::default() };
+    options.safety.no_preview = true;
     let (files, options) = patch::patched(api, &[values.to_owned()], options).await?;
-    apply(api, files, &options).await?;
+    review_and_apply(api, files, &options).await?;
     Ok(())
 }

@@ -1,26 +1,30 @@
 //! The configuration as talosctl has it, with one document for each node: `patch machineconfig`, and `apply-config`
 //! on members. A change of `machine` is stored as the node's own patch, one of `cluster` for all nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_config::{
-    NodeDocument, SourceNode, SourcePlace, merge_patch, set_node_patch, shared_document,
+    ClusterConfig, NodeDocument, SourceNode, SourcePlace, merge_patch, set_node_patch,
+    shared_document,
 };
-use muster_messages::hello::NodeRole;
-use muster_messages::operator::Member;
+use muster_messages::operator::{Member, NodeFileSettings};
 use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::{Value, json};
 
-use super::apply::{ApplyOptions, review_and_apply};
+use super::fetch::name_and_role;
+use super::files::reject_blanks;
+use super::options::ApplyOptions;
 use super::patch::{base, checked};
+use super::removals::values_of;
+use super::review::{losses, review_and_apply};
 use super::talos::documents::role_of;
 use super::talos::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
 use super::talos::inherit::{kept_items, overlay, overridden, still_inherited};
 use super::talos::layer::{Layer, LayerError, apply_layers};
 use super::talos::merge::{difference, merge, yaml};
-use super::talos::settings::{self, nest};
+use super::talos::settings::{self, Fields, nest};
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, print_notice};
@@ -29,8 +33,8 @@ use crate::output::{Printer, print_notice};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl patch machineconfig -n worker-1 -p @sysctls.yaml -p @labels.yaml\n  \
-    musterctl patch mc -p 'machine: {files: [{path: /etc/motd, $patch: delete}]}'\n  \
-    musterctl patch mc -n cp-1 -p '[{\"op\": \"remove\", \"path\": \"/machine/nodeLabels/zone\"}]'")]
+    musterctl patch mc -p 'machine: {files: [{path: /etc/motd, $patch: delete}]}' --yes\n  \
+    musterctl patch mc -n cp-1 -p '[{\"op\": \"remove\", \"path\": \"/machine/nodeLabels/zone\"}]' --yes")]
 #[group(id = "change", required = true, multiple = true, args = ["patch", "patch_file"])]
 pub(crate) struct PatchMachine {
     /// The resource
@@ -56,7 +60,7 @@ pub(super) struct ConfiguredNode {
 pub(super) async fn targets(api: &mut ApiClient) -> Result<Vec<ConfiguredNode>, CallError> {
     let members = api.selected_members("find the nodes").await?;
     let target = |member: &Member| {
-        let (name, role) = (member.name.parse().ok()?, NodeRole::role_of(member.role)?);
+        let (name, role) = name_and_role(member)?;
         Some(ConfiguredNode { name, role, cluster: api.context().description.cluster_name.clone() })
     };
     let targets: Option<_> = members.iter().map(target).collect();
@@ -71,13 +75,18 @@ impl PatchMachine {
     ) -> Result<(), CommandFailure> {
         let file = self.patch_file.map(|path| Layer::read(&path)?.not_empty()).transpose()?;
         let layers: Vec<_> = file.into_iter().chain(Layer::of_arguments(&self.patch)?).collect();
-        for place in layers.iter().flat_map(Layer::documents).flat_map(SourceNode::blanks) {
-            print_notice(&format!("{place} has no value, and changes nothing"));
-        }
+        reject_blanks(layers.iter().flat_map(Layer::documents))?;
+        let layers: Vec<_> = layers.iter().collect();
         let targets = if api.has_target_node() { targets(api).await? } else { Vec::new() };
         let (before, options) = base(api, self.options).await?;
         let mut change = DraftVersion::of(&before);
-        change.patch(&targets, &layers.iter().collect::<Vec<_>>())?;
+        change.patch(&targets, &layers, &[])?;
+        // A list of the cluster replaces that of node.yaml, so the patch must start from that one.
+        if ClusterConfig::parse(&change.files).is_ok() {
+            let node_files = losses(api, &change.files, &options).await?.node_files;
+            change = DraftVersion::of(&before);
+            change.patch(&targets, &layers, &node_files)?;
+        }
         change.reject_losses()?;
         change.send(api, &options, out).await
     }
@@ -90,18 +99,19 @@ pub(super) fn with_document(
     path: &Path,
 ) -> Result<ConfigFiles, CommandFailure> {
     let mut change = DraftVersion::of(before);
-    change.patch_node(target, &json!({}), &[&Layer::read(path)?.not_empty()?])?;
+    change.patch_node(target, stored(&json!({})), &[&Layer::read(path)?.not_empty()?])?;
     change.reject_losses()?;
     change.finish()
 }
 
-/// Makes the document of these layers the patch of each member that `--node` selects.
+/// Makes the first layer, with the others as its patches, the patch of each member that `--node` selects.
 pub(crate) async fn apply_to_members(
     api: &mut ApiClient,
     layers: &[Layer],
     options: ApplyOptions,
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
+    reject_blanks(layers.iter().skip(1).flat_map(Layer::documents))?;
     let targets = targets(api).await?;
     let (before, options) = base(api, options).await?;
     let mut change = DraftVersion::of(&before);
@@ -180,29 +190,36 @@ impl<'a> DraftVersion<'a> {
         }
     }
 
-    /// Patches the documents of these nodes; without any, the one of all nodes.
-    fn patch(&mut self, targets: &[ConfiguredNode], layers: &[&Layer]) -> Result<(), LayerError> {
+    /// Patches the documents of these nodes; without any, the one of all nodes. Each begins with its `node_files`.
+    fn patch(
+        &mut self,
+        targets: &[ConfiguredNode],
+        layers: &[&Layer],
+        node_files: &[NodeFileSettings],
+    ) -> Result<(), LayerError> {
+        let own: BTreeMap<_, _> =
+            node_files.iter().map(|one| (one.node.as_str(), values_of(one))).collect();
         if targets.is_empty() {
             let before = shared_document(self.before);
-            let mut root = stored(&before);
+            let mut root = with_fields(&before, common_fields(&own)?);
             apply_layers(&mut root, layers, &mut self.findings);
             settings::reduce(&mut root, &mut self.findings);
             return self.merge(difference(&before, &root.json()));
         }
         for target in targets {
-            self.patch_node(target, &target.document(self.before), layers)?;
+            let start = with_fields(&target.document(self.before), own.get(target.name.as_str()));
+            self.patch_node(target, start, layers)?;
         }
         Ok(())
     }
 
-    /// Makes `start` with the layers the document of a node.
+    /// Makes `root` with the layers the document of a node.
     fn patch_node(
         &mut self,
         target: &ConfiguredNode,
-        start: &Value,
+        mut root: SourceNode,
         layers: &[&Layer],
     ) -> Result<(), LayerError> {
-        let mut root = stored(start);
         apply_layers(&mut root, layers, &mut self.findings);
         reject_patches(&root)?;
         target.take_identity(&mut root, &mut self.findings);
@@ -324,6 +341,30 @@ fn stored(document: &Value) -> SourceNode {
     SourceNode::new(&SourcePlace { file: "the cluster".into(), ..SourcePlace::default() }, document)
 }
 
+/// Returns a document with the fields of a `node.yaml`. Its own interfaces can only have floating addresses, and stay.
+fn with_fields(document: &Value, fields: Option<&Fields>) -> SourceNode {
+    let mut root = stored(document);
+    if let Some(fields) = fields {
+        merge(&mut root, stored(&nest(json!({}), fields)), &mut Vec::new());
+    }
+    root
+}
+
+/// Returns the fields that the `node.yaml` of all these nodes have. One list for all cannot keep different ones.
+fn common_fields<'a>(own: &'a BTreeMap<&str, Fields>) -> Result<Option<&'a Fields>, LayerError> {
+    let Some((first, fields)) = own.first_key_value() else { return Ok(None) };
+    for (node, other) in own {
+        let mut paths = fields.keys().chain(other.keys());
+        if let Some(path) = paths.find(|path| fields.get(*path) != other.get(*path)) {
+            return Err(LayerError::Invalid(format!(
+                "{path} differs in the node.yaml of {first} and of {node}, and one value for all nodes would replace both\n\
+                 try: the same with --node all, which patches that of each node"
+            )));
+        }
+    }
+    Ok(Some(fields))
+}
+
 /// Removes `cluster.releases` from both, and reports a difference: an old document would trust revoked keys again.
 fn take_releases(root: &mut SourceNode, current: &mut Value, findings: &mut Vec<Finding>) {
     let trusted = current["cluster"].as_object_mut().and_then(|cluster| cluster.remove("releases"));
@@ -373,7 +414,7 @@ mod tests {
         let targets: Vec<_> = nodes.iter().map(|name| target(name)).collect();
         let (layer, mut change) = (Layer::parse("f", text).unwrap(), DraftVersion::of(before));
         let done = match verb {
-            "patch" => change.patch(&targets, &[&layer]),
+            "patch" => change.patch(&targets, &[&layer], &[]),
             _ => change.replace(&targets, &[&layer]),
         };
         done.unwrap();
@@ -442,6 +483,7 @@ mod tests {
                 "machine: {nodeLabels: {a: b}, network: {interfaces: [{interface: eth0, addresses: [10.0.0/24]}]}}",
                 "machine.network.interfaces",
             ),
+            ("machine: {install: {diskSelector: {model: a, serial: null}}}", "empty condition"),
             ("machine: {type: controlplane, nodeLabels: {a: b}}", "a member cannot change it"),
             ("services: {web: {image: a}}", "no field is a setting"),
         ] {

@@ -1,8 +1,10 @@
 //! `config`: the configuration that all nodes of the cluster agree on.
 
+mod applied;
 mod apply;
 mod diff;
 mod edit;
+mod error;
 mod explain;
 mod fetch;
 mod files;
@@ -10,7 +12,10 @@ mod for_releases;
 mod history;
 mod import;
 mod machine;
+mod options;
 mod patch;
+mod removals;
+mod review;
 mod rollout;
 mod schema;
 mod show;
@@ -21,7 +26,7 @@ mod validate;
 
 use clap::Subcommand;
 
-pub(crate) use self::apply::{Apply, ApplyOptions, apply_path};
+pub(crate) use self::apply::{Apply, apply_path};
 use self::apply::{Confirm, Rollback};
 use self::diff::Diff;
 use self::edit::Edit;
@@ -30,6 +35,7 @@ pub(crate) use self::for_releases::{has_version_with_message, patch_with_message
 use self::history::History;
 use self::import::Import;
 pub(crate) use self::machine::{PatchMachine, apply_to_members};
+pub(crate) use self::options::ApplyOptions;
 use self::patch::Patch;
 use self::rollout::Rollout;
 use self::schema::Schema;

@@ -6,9 +6,10 @@ use clap::Args;
 use muster_config::{ClusterConfig, ConfigError, SourceNode, merge_patch};
 use muster_types::ConfigFiles;
 
-use super::apply::{ApplyOptions, review_and_apply};
 use super::fetch::{Secrets, fetch};
-use super::files::{self, BLANK_REMOVES, ConfigInputError, read_text};
+use super::files::{self, ConfigInputError, read_text};
+use super::options::ApplyOptions;
+use super::review::review_and_apply;
 use super::talos::inherit::overridden;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
@@ -18,7 +19,7 @@ use crate::output::{Printer, print_notice};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl config patch -p 'machine: {sysctls: {vm.swappiness: 10}}' --dry-run\n  \
-    musterctl config patch -p '{\"machine\": {\"nodeLabels\": {\"zone\": null}}}'     null removes a value\n  \
+    musterctl config patch -p '{\"machine\": {\"nodeLabels\": {\"zone\": null}}}' --yes    null removes a value\n  \
     musterctl config patch -f patch.yaml --try 5m")]
 #[group(id = "change", required = true, multiple = false, args = ["values", "file"])]
 pub(crate) struct Patch {
@@ -57,13 +58,8 @@ impl Patch {
         };
         let mut patches = values.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
         patches.extend(file.as_deref().map(read_text).transpose()?);
-        for document in
-            patches.iter().flat_map(|text| SourceNode::read_all("patch", text)).flatten()
-        {
-            for place in document.blanks() {
-                print_notice(&format!("{place} {BLANK_REMOVES}"));
-            }
-        }
+        let documents = patches.iter().flat_map(|text| SourceNode::read_all("patch", text));
+        files::reject_blanks(&documents.flatten().collect::<Vec<_>>())?;
         let (files, options) = patched(api, &patches, options).await?;
         review_and_apply(api, files, &options).await?.finish(api, &options, out).await
     }

@@ -7,7 +7,7 @@ use clap::Args;
 use muster_config::MACHINE;
 use muster_messages::operator::NodeConfigStatus;
 use muster_messages::operator::disruption::{Kind, Reboot, RestartNode, RestartUnit};
-use muster_types::text::sanitize;
+use muster_types::text::{sanitize, short_list};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +43,10 @@ enum RolloutError {
         "the current version is on trial, and its end would restart nothing\ntry: musterctl config confirm"
     )]
     OnTrial,
+    #[error(
+        "this rollout only reboots; {0} must still restart units\ntry: musterctl config rollout, once it is over"
+    )]
+    Partial(String),
 }
 
 impl RolloutError {
@@ -75,15 +79,22 @@ impl Rollout {
         // Units of other nodes remain for the next run.
         let needs_reboot =
             |node: &NodeConfigStatus| node.outdated_units.iter().any(|unit| unit == MACHINE);
+        let mut left = Vec::new();
         let kind = if nodes.iter().any(needs_reboot) {
-            nodes.retain(needs_reboot);
+            left.extend(nodes.extract_if(.., |node| !needs_reboot(node)).map(|node| node.node));
             Kind::Reboot(Reboot::default())
         } else if units.is_empty() {
             Kind::RestartUnit(RestartUnit { unit })
         } else {
             Kind::RestartNode(RestartNode {})
         };
-        self.start.run_on(nodes.into_iter().map(|node| node.node).collect(), kind, api, out).await
+        let (names, is_plan) =
+            (nodes.into_iter().map(|node| node.node).collect(), self.start.dry_run);
+        self.start.run_on(names, kind, api, out).await?;
+        if left.is_empty() || is_plan {
+            return Ok(());
+        }
+        Err(RolloutError::Partial(short_list(&left)).into())
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::fetch::{Secrets, fetch};
 use super::talos::merge::yaml;
-use super::{apply, files, machine};
+use super::{files, machine, options};
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::failure::CommandFailure;
@@ -25,10 +25,10 @@ use crate::output::{Printer, Render, is_terminal};
     musterctl config get 3 --show-secrets      as it was written, for `config apply`")]
 pub(crate) struct Get {
     /// Version [default: the current one]
-    #[arg(value_name = "VERSION", value_parser = apply::version, add = candidates::versions())]
+    #[arg(value_name = "VERSION", value_parser = options::version, add = candidates::versions())]
     version: Option<u64>,
     /// The same as VERSION
-    #[arg(long = "version", value_name = "VERSION", value_parser = apply::version, conflicts_with = "version")]
+    #[arg(long = "version", value_name = "VERSION", value_parser = options::version, conflicts_with = "version")]
     numbered: Option<u64>,
     /// Show the settings of a node after all patches; --node implies it
     #[arg(long)]

@@ -76,7 +76,7 @@ impl CommandError for WaitError {
 }
 
 /// Removes the problems of settings that only have no effect on the node, and returns a line for each.
-fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
+pub(super) fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
     let harmless = status.problems.extract_if(.., |one| one.message.starts_with("has no effect"));
     harmless.map(|one| format!("{}: {}: {}", status.node, one.path, one.message)).collect()
 }
@@ -175,6 +175,7 @@ impl NodeView {
             unreachable,
             digest,
             outdated_units,
+            ..
         } = status;
         // A node lists its outdated units among the problems too.
         problems.retain(|problem| !outdated_units.contains(&problem.path));

@@ -9,8 +9,9 @@ use muster_release::{CHUNK, ChunkHasher, Digest, ReleaseManifest};
 use muster_types::limits::MAX_MANIFEST_FILE;
 use serde_json::json;
 
-use super::apply::{ApplyOptions, review_and_apply};
+use super::options::ApplyOptions;
 use super::patch::patched;
+use super::review::review_and_apply;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::{ApiClient, CallIdempotency};
 use crate::files;
@@ -23,13 +24,15 @@ const MAX_ATTEMPTS: usize = 4;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl config upload cilium.yaml\n  \
+    musterctl config upload flux/install.yaml --name flux    for a file whose name another add-on has\n  \
     helm template web ./chart | musterctl config upload - --name web\n  \
-    musterctl config patch -p 'cluster: {uploadedManifests: {web: null}}'   deletes its objects")]
+    musterctl config patch -p 'cluster: {uploadedManifests: {web: null}}' --yes   deletes its objects")]
 pub(crate) struct Upload {
     /// Objects of Kubernetes as for `kubectl apply`, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Its key in cluster.uploadedManifests; an upload replaces that of the same name [default: FILE without its extension]
+    /// Its key in cluster.uploadedManifests; an upload replaces that of the same name [default: FILE without its
+    /// extension, unless another add-on has that name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     #[command(flatten)]
@@ -63,7 +66,7 @@ impl Upload {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { file, name, options } = self;
+        let Self { file, name, mut options } = self;
         let is_stdin = file.as_os_str() == "-";
         let text = if is_stdin {
             files::read_stdin(MAX_MANIFEST_FILE)
@@ -73,6 +76,7 @@ impl Upload {
         let description = describe(&text).map_err(|why| UploadError::Invalid(file.clone(), why))?;
         let stem =
             file.file_stem().filter(|_| !is_stdin).map(|stem| stem.to_string_lossy().into_owned());
+        options.implied_name = stem.clone().filter(|_| name.is_none());
         let name = name.or(stem).ok_or(UploadError::Name)?;
         let digest = Digest::of(&description).to_string();
         let patch = json!({"cluster": {"uploadedManifests": {name: digest}}}).to_string();

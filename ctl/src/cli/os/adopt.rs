@@ -30,6 +30,9 @@ pub(crate) struct Adopt {
     /// The cluster's node.yaml
     #[arg(long, short, value_name = "FILE", value_parser = parse::path)]
     pub(crate) file: PathBuf,
+    /// Let a member lose the settings, disks and interfaces that the file lacks
+    #[arg(long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) access: MachineAccessOptions,
 }
@@ -68,6 +71,7 @@ impl Adopt {
                 node_file: text.to_string(),
                 image_key: image_key(&machine.operator),
                 image: release.iter().flat_map(OsRelease::files).collect(),
+                refuses_removals: !self.yes,
             };
             let upload =
                 |to: &mut dyn Transfer| release.iter().try_for_each(|release| release.send(to));

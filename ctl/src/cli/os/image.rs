@@ -94,7 +94,9 @@ pub(super) fn read_node_file(
     let check = |text: &str| text.trim().parse::<Token>().map(drop).map_err(|e| e.to_string());
     let document = ConfigDocument::parse(&text, &check).map_err(invalid)?;
     let name = document.hostname().unwrap_or_else(|| hardware_name(&[]));
-    check_for_os(&document.effective(&name).map_err(invalid)?).map_err(OsError::Config)?;
+    let config = document.effective(&name).map_err(invalid)?;
+    config.check_blanks().map_err(invalid)?;
+    check_for_os(&config).map_err(OsError::Config)?;
     Ok((text, document))
 }
 

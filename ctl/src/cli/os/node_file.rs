@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::error::OsError;
+use crate::cli::confirm::{confirm_removals, list_removals};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::client::{ApiClient, CallError, CallIdempotency};
@@ -32,6 +33,17 @@ pub(crate) struct ReplaceNodeFile {
     /// Only let the nodes check it, and show what it needs
     #[arg(long)]
     dry_run: bool,
+    /// Remove settings, disks and interfaces without a question
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Returns a line for each setting that the node loses with the file.
+fn removals(node: &str, plan: &ReplaceNodeFileReply) -> Vec<String> {
+    if !plan.lists_removals && !plan.is_stored {
+        return vec![format!("any setting that the file lacks on {node} (too old to list them)")];
+    }
+    plan.removals.iter().map(|path| format!("{path} on {node}")).collect()
 }
 
 async fn send(
@@ -72,6 +84,10 @@ impl ReplaceNodeFile {
             api.select_node(member.name.clone());
             plans.push((member.name, send(api, &text, true).await?));
         }
+        if !self.dry_run && !self.yes {
+            let all: Vec<_> = plans.iter().flat_map(|(node, plan)| removals(node, plan)).collect();
+            confirm_removals(&all, "")?;
+        }
         for (node, plan) in plans {
             api.select_node(node.clone());
             if !self.dry_run && !plan.is_stored {
@@ -84,6 +100,7 @@ impl ReplaceNodeFile {
             let needs =
                 needs.into_iter().find_map(|(is_needed, command)| is_needed.then_some(command));
             out.item(&NodeFileChange {
+                removals: removals(&node, &plan),
                 node,
                 differs: !plan.is_stored,
                 dry_run: self.dry_run,
@@ -102,17 +119,20 @@ struct NodeFileChange {
     dry_run: bool,
     /// The command after which all of it is in force.
     needs: Option<&'static str>,
+    removals: Vec<String>,
 }
 
 impl Render for NodeFileChange {
     fn text(&self) -> String {
-        let Self { node, differs, dry_run, needs } = self;
+        let Self { node, differs, dry_run, needs, removals } = self;
         let state = match (differs, dry_run) {
             (false, _) => "unchanged",
             (true, true) => "would change",
             (true, false) => "changed",
         };
         let needs = needs.map(|command| format!("; needs `musterctl {command} -n {node}`"));
-        format!("{node}: {state}{}", needs.unwrap_or_default())
+        let text =
+            format!("{node}: {state}{}\n{}", needs.unwrap_or_default(), list_removals(removals));
+        text.trim_end().to_owned()
     }
 }

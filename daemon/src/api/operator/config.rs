@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use muster_config::PodDnsConfig;
-use muster_config::{ClusterConfig, HostConfig, KubernetesSettings, MACHINE, NodeSettings, redact};
+use muster_config::{ClusterConfig, HostConfig, KubernetesSettings, MACHINE, NodeSettings};
+use muster_config::{Manifest, PodDnsConfig};
+use muster_config::{redact, redact_changes};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{
@@ -19,7 +20,7 @@ use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, U
 use tonic::Status;
 
 use super::context::{CallContext, refusal_status};
-use super::{OperatorContext, floating_check};
+use super::{OperatorContext, config_losses, floating_check};
 use crate::kubernetes::dns_loops;
 
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
@@ -40,8 +41,11 @@ impl OperatorContext {
         let files = if request.show_secrets {
             self.allow_secrets(caller, &format!("config version {}", revision.version)).await?;
             revision.files.clone()
-        } else {
+        } else if request.compare_with == 0 {
             redact(&revision.files)
+        } else {
+            let other = find(&state, ConfigVersion(request.compare_with))?;
+            redact_changes(&revision.files, &other.files)
         };
         let files = files.into_iter().map(|(name, text)| wire::ConfigFile { name, text }).collect();
         Ok(wire::GetConfigReply {
@@ -49,6 +53,7 @@ impl OperatorContext {
                 files,
                 ..summary(&state, &revision, self.group.deadline_time())
             }),
+            is_compared: request.compare_with != 0,
         })
     }
 
@@ -98,7 +103,9 @@ impl OperatorContext {
         let old = ClusterConfig::parse(&before.files).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
         after.check_additions(&old, network).map_err(Status::invalid_argument)?;
+        check_blanks(&state, &apply.files, &after.new_blanks(&old))?;
         self.check_uploads(&old, &after)?;
+        let manifests = [&old, &after].map(ClusterConfig::manifests);
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });
@@ -112,9 +119,7 @@ impl OperatorContext {
         };
         if request.dry_run {
             state.check_config(&apply, self.group.deadline_time()).map_err(refusal_status)?;
-            let names = reply.changes.iter().flat_map(|changes| changes.nodes.clone()).collect();
-            reply.problems = self.ask_machines(caller, names, &request).await;
-            return Ok(reply);
+            return self.dry_run(caller, &request, manifests, reply).await;
         }
         if state.kubernetes().is_none() {
             reply.problems = without_kubernetes(&reply.changes);
@@ -129,6 +134,36 @@ impl OperatorContext {
         // The version of another operator may be current by now.
         let own = self.current().await?.revisions().rfind(|revision| revision.files == files);
         reply.version = own.map_or(reply.version, |own| own.version.0);
+        Ok(reply)
+    }
+
+    /// Adds the problems that the changed nodes foresee to the reply, and what the change would remove.
+    async fn dry_run(
+        &self,
+        caller: &CallContext,
+        request: &wire::ApplyConfigRequest,
+        [before, after]: [Vec<Manifest>; 2],
+        mut reply: wire::ApplyConfigReply,
+    ) -> Result<wire::ApplyConfigReply, Status> {
+        let asked = reply.changes.iter().filter(|group| {
+            !request.only_losses || config_losses::newly_replaced(group).next().is_some()
+        });
+        let names = asked.flat_map(|group| group.nodes.clone()).collect();
+        let mut answers = self.ask_machines(caller, names, request).await;
+        let node_files = config_losses::take_node_files(&reply.changes, &mut answers);
+        answers.retain(|node| !node.problems.is_empty() || !node.unreachable.is_empty());
+        if request.is_preview {
+            let units: Vec<_> = reply.changes.iter().flat_map(units_with_new_flags).collect();
+            floating_check::verdict(answers.clone())?;
+            flag_verdict(&units, answers.clone())?;
+            dns_loops::verdict(answers.clone())?;
+        }
+        let store = self.node_calls.releases.store().clone();
+        let compare = move || config_losses::of_manifests(&before, &after, Some(&store));
+        let manifests = tokio::task::spawn_blocking(compare).await;
+        let manifests = manifests.map_err(|error| Status::internal(error.to_string()))?;
+        reply.problems = answers;
+        reply.losses = Some(wire::ConfigLosses { manifests, node_files });
         Ok(reply)
     }
 
@@ -153,9 +188,7 @@ impl OperatorContext {
     ) -> Result<Vec<wire::NodeConfigStatus>, Status> {
         let (mut units, mut names) = (Vec::new(), Vec::new());
         for group in changes {
-            let set = group.changes.iter().filter(|change| change.after.is_some());
-            let own: Vec<_> =
-                set.filter_map(|change| KubernetesSettings::unit_of(&change.path)).collect();
+            let own = units_with_new_flags(group);
             if !own.is_empty() {
                 names.extend(self.by_liveness(group.nodes.clone()).into_iter().take(FLAG_CHECKS));
             }
@@ -187,7 +220,7 @@ impl OperatorContext {
         names
     }
 
-    /// Returns those of the nodes that could not make the settings of a dry run, or do not say so in time.
+    /// Returns the answer of each node to a dry run, or the reason why it has given none in time.
     async fn ask_machines(
         &self,
         caller: &CallContext,
@@ -219,7 +252,6 @@ impl OperatorContext {
             }
         });
         let mut found: Vec<_> = stream::iter(asked).buffer_unordered(DRY_RUNS).collect().await;
-        found.retain(|node| !node.problems.is_empty() || !node.unreachable.is_empty());
         found.sort_by(|one, other| one.node.cmp(&other.node));
         found
     }
@@ -268,6 +300,19 @@ impl OperatorContext {
             nodes: nodes.into_iter().map(of_node).collect(),
         })
     }
+}
+
+fn units_with_new_flags(group: &wire::ConfigChanges) -> Vec<&'static str> {
+    let set = group.changes.iter().filter(|change| change.after.is_some());
+    set.filter_map(|change| KubernetesSettings::unit_of(&change.path)).collect()
+}
+
+/// Refuses new blanks, unless the files are those of a stored version.
+fn check_blanks(state: &ClusterState, files: &ConfigFiles, new: &[String]) -> Result<(), Status> {
+    if new.is_empty() || state.revisions().any(|stored| stored.files == *files) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!("{}\nnothing was changed", new.join("\n"))))
 }
 
 /// Refuses new flags that the program of their unit rejects. Returns the nodes that have not checked them, for a

@@ -106,7 +106,7 @@ fn seeds() -> [Vec<u8>; 15] {
                 ..Default::default()
             },
         ),
-        kind(10, &wire::GetConfigRequest { version: 1, show_secrets: true }),
+        kind(10, &wire::GetConfigRequest { version: 1, show_secrets: true, compare_with: 1 }),
         kind(11, &wire::WatchEventsRequest { after: 1, follow: true }),
         kind(12, &wire::RemoveOperatorRequest { name: "alice".to_owned() }),
         kind(13, &wire::EffectiveConfigRequest { version: 1, show_secrets: true }),

@@ -5,6 +5,7 @@ mod access;
 mod audit;
 mod audit_outcome;
 mod config;
+mod config_losses;
 mod context;
 mod cordon;
 mod debug;

@@ -217,6 +217,14 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: |of| of.each_node(|node| warnings::unapplied_config(of.state, node)),
     },
     Condition {
+        id: "config-blanks",
+        name: "no selector or patch has a blank",
+        severity: Warning,
+        cost: Status,
+        next: "config edit",
+        rule: crate::health::blanks::stored,
+    },
+    Condition {
         id: "version-skew",
         name: "all nodes run one version",
         severity: Warning,

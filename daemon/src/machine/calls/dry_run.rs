@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_config::{ClusterConfig, ManifestSource, NodeSettings};
+use muster_config::{ClusterConfig, HostConfig, ManifestSource, NodeSettings};
 use muster_init::units::UnitName;
 use muster_init::units::etcd::{self, EtcdProgram};
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
+use muster_os::stored::MachineDefinition;
 use muster_types::Role;
 use muster_types::kubernetes::CommandLineFlags;
 use tonic::Status;
@@ -61,6 +62,7 @@ impl NodeCalls {
             let host = settings.host.clone();
             problems.extend(blocking(move || muster_os::host::foresee_problems(&host)).await?);
         }
+        let node_file = self.replaced_settings(&settings.host).await?;
         let devices = settings.devices.clone();
         problems.extend(blocking(move || agreed::missing_devices(&devices)).await?);
         let resources = agreed::resources(settings, paths.kubernetes.is_some());
@@ -70,7 +72,30 @@ impl NodeCalls {
         );
         let problems =
             problems.into_iter().map(|(path, message)| wire::ConfigProblem { path, message });
-        Ok(wire::NodeConfigStatus { problems: problems.collect(), ..Default::default() })
+        Ok(wire::NodeConfigStatus { problems: problems.collect(), node_file, ..Default::default() })
+    }
+
+    /// Returns the machine's own values of the fields that the cluster sets; `None` if they cannot be read.
+    async fn replaced_settings(
+        &self,
+        cluster: &HostConfig,
+    ) -> Result<Option<wire::NodeFileSettings>, Status> {
+        // There the file may have been replaced since the start, and a platform may add its network.
+        let own = if muster_os::paths::is_muster_os() {
+            let read =
+                || MachineDefinition::new(MachineDefinition::read()?.node_file).config().ok();
+            blocking(read).await?.map(|config| config.host)
+        } else {
+            Some(self.status.own_host.clone())
+        };
+        let replaced = cluster.values();
+        Ok(own.map(|own| {
+            let values =
+                own.as_written().into_iter().filter(|(path, _)| replaced.contains_key(path));
+            let values =
+                values.map(|(path, value)| wire::ConfigValue { path, value: value.to_string() });
+            wire::NodeFileSettings { values: values.collect(), ..Default::default() }
+        }))
     }
 
     /// Lets the programs of Kubernetes check their flags and documents.

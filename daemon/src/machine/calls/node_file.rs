@@ -37,6 +37,9 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
     check_change(&before, &after)?;
     muster_os::host::network_problem(&after.host).map_or(Ok(()), Err)?;
     let is_stored = wanted == stored;
+    if !is_stored {
+        after.check_blanks().map_err(|error| error.in_file(stored::NODE_FILE))?;
+    }
     if !request.dry_run && !is_stored {
         remove_file(stored::path(stored::REVERTED))?;
         write_file(pending_node_file(), &wanted.node_file, PRIVATE_MODE)?;
@@ -53,6 +56,8 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
         is_pending: is_pending || awaits_keys || !request.dry_run && !is_stored,
         needs_restart: of_musterd(&before) != of_musterd(&after),
         needs_reboot: before.host.at_boot() != after.host.at_boot(),
+        removals: stored.removals(&wanted)?,
+        lists_removals: true,
     })
 }
 

@@ -162,6 +162,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     if let Some(membership) = &membership {
         check_membership(membership, &state_dir, &config, &role_origin)?;
     } else {
+        config.check_blanks().map_err(|problems| file.invalid(problems))?;
         check_authorities(&config)?;
     }
     let token = match token {

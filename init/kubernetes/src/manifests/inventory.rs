@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// Kinds that are never deleted: their deletion deletes other objects, or the data of volumes.
-const KEPT_KINDS: [&str; 4] =
+pub const KEPT_KINDS: [&str; 4] =
     ["Namespace", "CustomResourceDefinition", "PersistentVolumeClaim", "PersistentVolume"];
 
 /// The applied objects, in the order of their first application.

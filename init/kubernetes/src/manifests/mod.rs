@@ -12,6 +12,7 @@ use serde_json::json;
 use tracing::{info, warn};
 
 use self::discovery::Discovery;
+pub use self::inventory::KEPT_KINDS;
 use self::inventory::{Inventory, Record};
 use self::store::StoredInventory;
 use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};

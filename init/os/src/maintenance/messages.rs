@@ -56,6 +56,9 @@ pub enum MaintenanceAction {
         image_key: String,
         /// Names and sizes of the files of an image to install. Their bytes follow after [`Reply::Continue`].
         image: Vec<(String, u64)>,
+        /// A member refuses a file that removes one of its settings.
+        #[serde(default)]
+        refuses_removals: bool,
     },
     Logs {
         previous: bool,

@@ -127,3 +127,28 @@ fn the_file_of_workers_has_no_secret_but_their_token() {
     assert_eq!((config.role, config.token.expose()), (Role::Worker, "abcdef.workers"));
     assert!(config.kubernetes.is_some());
 }
+
+#[test]
+fn settings_that_are_written_out_read_back_the_same() {
+    let text = "machine:
+  network:
+    nameservers: [10.0.0.1]
+    searchDomains: [a.example]
+    interfaces:
+      - {deviceSelector: {busPath: '0000:00:03.0'}, dhcp: false, routes: [{network: 10.1.0.0/16, metric: 5}]}
+      - {interface: bond0, mtu: 9000, bond: {mode: 802.3ad, lacpRate: fast, updelay: 200, interfaces: [a, b]},
+         vlans: [{vlanId: 7, addresses: [10.0.7.11/24], routes: [{gateway: 10.0.7.1}]}]}
+      - {interface: br0, bridge: {interfaces: [c], stp: {enabled: true}}}
+  time: {servers: [10.0.0.1]}
+  env: {no_proxy: 10.0.0.0/8}
+  kernel: {modules: [{name: nbd, parameters: [nbds_max=4]}]}
+  install: {extraKernelArgs: [iommu=pt]}
+  extensions: [lab]
+  disks: [{device: /dev/b, partitions: [{mountpoint: /var/mnt/a, size: 1GB}, {mountpoint: /var/mnt/b}]}]";
+    let read = host(text);
+    let mut document = serde_json::json!({});
+    for (path, value) in read.as_written() {
+        *path.split('.').fold(&mut document, |node, key| &mut node[key]) = value;
+    }
+    assert_eq!((read.as_written().len(), host(&document.to_string())), (9, read));
+}

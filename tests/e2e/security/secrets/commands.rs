@@ -57,7 +57,7 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("config edit", &[0, 2]),
     // It needs a terminal.
     ("dashboard", &[2]),
-    ("config rollback 1", &[0]),
+    ("config rollback 1 --yes", &[0]),
     ("config explain", &[0]),
     ("explain exit-codes", &[0]),
     ("config rollout --timeout 2s", &[0, 3]),

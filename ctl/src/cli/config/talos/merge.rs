@@ -18,13 +18,15 @@ const REPLACED: [&str; 2] = ["podSubnets", "serviceSubnets"];
 
 /// Lists, and the keys by which an item of a patch changes an existing one. Talos has the first two; in the others
 /// Muster allows no duplicates.
-const IDENTITIES: [(&str, &[&str]); 7] = [
+const IDENTITIES: [(&str, &[&str]); 9] = [
     ("interfaces", &["interface", "deviceSelector"]),
     ("vlans", &["vlanId"]),
     ("files", &["path"]),
     ("manifestFiles", &["path"]),
     ("inlineManifests", &["name"]),
     ("modules", &["name"]),
+    ("disks", &["device"]),
+    ("partitions", &["mountpoint"]),
     ("admissionControl", &["name"]),
 ];
 
@@ -79,7 +81,8 @@ fn merge_entry(
     match found {
         Some(at) if is_null || is_deletion(&change) => drop(pairs.remove(at)),
         Some(at) => merge_at(&mut pairs[at].1, change, key, findings),
-        None if is_null => {}
+        // An empty condition stays, to be refused: without it the selector would be wider.
+        None if is_null && !change.place.path.contains("diskSelector.") => {}
         None if is_deletion(&change) => findings.push(nothing_to_delete(&change.place)),
         None => {
             let mut node = SourceNode { place: change.place.clone(), value: SourceValue::Blank };

@@ -325,6 +325,9 @@ fn check(path: &str, value: &Value) -> Result<(), String> {
         ));
     }
     match ClusterConfig::parse(&[("a".to_owned(), text)].into()) {
+        Ok(config) if !config.blanks().is_empty() => {
+            Err("has an empty condition, and would select regardless of it".to_owned())
+        }
         Ok(config) => config.check_additions(&ClusterConfig::default(), None),
         Err(error) => {
             let mut problems = error.0.into_iter().flat_map(|(_, error)| error.problems);

@@ -53,6 +53,7 @@ pub(crate) fn installed_disk() -> Option<Disk> {
 /// Refuses a configuration that this machine cannot become. A member starts anyway, and reports it.
 pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
     stored::check_image(config)?;
+    config.check_blanks().map_err(|error| error.in_file(stored::NODE_FILE))?;
     if let Some(arguments) = config.host.kernel_args.as_deref().filter(|_| is_signed()) {
         let refusal = guard::refusal(arguments);
         refusal.map_or(Ok(()), |why| Err(format!("machine.install.extraKernelArgs: {why}")))?;

@@ -36,7 +36,10 @@ pub(crate) fn carry_out(
     // Anybody may send that.
     progress.is_attended |= !matches!(action, MaintenanceAction::Unlock { .. });
     match action {
-        MaintenanceAction::Apply { node_file, image_key, image } => {
+        MaintenanceAction::Apply { node_file, image_key, image, refuses_removals } => {
+            if refuses_removals && is_member() {
+                check_removals(&node_file)?;
+            }
             progress.upload = (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
             let outcome = apply(machine, &mut progress, node_file)?;
             machine.update_seed(|seed| seed.image_key = Some(image_key))?;
@@ -92,6 +95,19 @@ pub(crate) fn carry_out(
 }
 
 /// Checks all that can be known before anything is written.
+/// A stored file that cannot be read has nothing to lose, and a wrong new one is refused later.
+fn check_removals(node_file: &str) -> Result<(), String> {
+    let wanted = MachineDefinition::new(node_file.to_owned());
+    let removals = MachineDefinition::read().and_then(|stored| stored.removals(&wanted).ok());
+    match removals.filter(|paths| !paths.is_empty()) {
+        Some(paths) => Err(format!(
+            "the file removes {}; nothing was changed. To remove that, repeat this with --yes",
+            paths.join(", ")
+        )),
+        None => Ok(()),
+    }
+}
+
 fn apply(machine: &Machine, progress: &mut Progress, node_file: String) -> Result<String, String> {
     if run_file(STORAGE_PROBLEM).exists() {
         return Err("its state is unusable; `musterctl os wipe` erases it".to_owned());

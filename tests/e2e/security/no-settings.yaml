@@ -1,0 +1,2 @@
+# A configuration without settings.
+{}
