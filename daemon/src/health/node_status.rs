@@ -378,6 +378,8 @@ mod tests {
             trust,
             endpoint,
             instances: CallerInstances::default(),
+            own_host: HostConfig::default(),
+            blanks: Vec::new(),
         };
         assert_eq!(provider.reply().units, []);
         let _kubelet = status.register_unit(UnitName::new("kubelet"));

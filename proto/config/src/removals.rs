@@ -203,6 +203,27 @@ mod tests {
     }
 
     #[test]
+    fn a_node_file_loses_only_what_its_patches_gave_to_that_node() {
+        let disk = "{disks: [{device: /dev/b, partitions: [{mountpoint: /var/mnt/b}]}]}";
+        let (plain, patch) = (
+            crate::tests::template().render().to_string(),
+            format!("  - {{match: {{role: worker}}, patch: {{machine: {disk}}}}}\n"),
+        );
+        let lost = |name: &str| {
+            let [before, after] = [format!("{plain}{patch}"), plain.clone()].map(|text| {
+                let document = crate::ConfigDocument::parse_without_token(&text).unwrap();
+                document.machine_section(&text, &name.parse().unwrap())
+            });
+            assert!(before["token"].is_null());
+            removed_values("machine", &before, &after)
+        };
+        assert_eq!(
+            (lost("worker-1"), lost("cp-1")),
+            (vec!["machine.disks[/dev/b]".to_owned()], vec![])
+        );
+    }
+
+    #[test]
     fn a_lower_number_of_kept_snapshots_deletes_some() {
         let keep = |number: u8| format!("cluster: {{etcd: {{snapshots: {{keep: {number}}}}}}}");
         let deletes = |before: &str, after: &str| {

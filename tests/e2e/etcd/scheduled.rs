@@ -52,7 +52,9 @@ fn snapshots_are_saved_uploaded_and_pruned_and_one_restores_a_lost_cluster() {
         cluster.until_shown("etcd snapshots", "None is saved yet")?;
 
         let patch = "cluster: {etcd: {snapshots: {interval: 5s, keep: 2}}}";
-        eventually("the schedule", || cluster.ctl(&["config", "patch", "-p", patch])?.success())?;
+        eventually("the schedule", || {
+            cluster.ctl(&["config", "patch", "-p", patch, "--yes"])?.success()
+        })?;
         // The store does not exist yet.
         cluster.until_shown("health", "upload-snapshot")?;
         cluster.until_healthy()?;

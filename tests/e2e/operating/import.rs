@@ -66,7 +66,10 @@ fn documents_of_talos_become_a_cluster_with_their_authorities() {
             );
         }
         cluster.etcd_put("imported", "yes")?;
-        let applied = cluster.run(&format!("apply-config -f {at}/new/cluster.yaml"))?.success()?;
+        // These machines lack the disk that the documents name.
+        let applied = cluster
+            .run(&format!("apply-config --no-preview -f {at}/new/cluster.yaml"))?
+            .success()?;
         ensure!(applied.contains("endpoint: has no effect"), "{applied}");
         let settings = cluster.run("config get -n worker-1")?.success()?;
         ensure!(

@@ -280,7 +280,10 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         etcd_rejection: "MemberAdd: permission denied".to_owned(),
         network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         machine_warnings: vec!["swap is on".to_owned()],
-        config: Some(wire::NodeConfigStatus::default()),
+        config: Some(wire::NodeConfigStatus {
+            node_file_blanks: vec!["3: patches[0].match.name".to_owned()],
+            ..Default::default()
+        }),
         snapshots: Some(wire::SavedSnapshots { problem: "full".to_owned(), ..Default::default() }),
         ..node(1, 1 << 30)
     };
