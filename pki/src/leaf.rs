@@ -177,6 +177,11 @@ pub fn issue(
     if let CertificateProfile::KubernetesClient { group: Some(group), .. } = profile {
         params.distinguished_name.push(rcgen::DnType::OrganizationName, *group);
     }
+    if let CertificateProfile::KubernetesClient { node_group: Some(group), .. } = profile {
+        // rcgen keeps one value for each `DnType`, so the second organisation has the type by its OID.
+        let organization = rcgen::DnType::CustomDnType(vec![2, 5, 4, 10]);
+        params.distinguished_name.push(organization, group.as_str());
+    }
     params.distinguished_name.push(rcgen::DnType::CommonName, profile.common_name());
     params.serial_number = Some(random_serial());
     params.is_ca = rcgen::IsCa::ExplicitNoCa;

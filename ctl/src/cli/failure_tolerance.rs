@@ -9,7 +9,7 @@ use crate::output::non_empty;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FailureToleranceView {
-    control_planes: u32,
+    pub(crate) control_planes: u32,
     answering: u32,
     pub(crate) tolerance: u32,
     pub(crate) warning: Option<String>,

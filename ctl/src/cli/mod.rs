@@ -44,6 +44,7 @@ mod recover;
 mod reference;
 mod release;
 mod release_keys;
+mod removed_keys;
 mod rollout;
 mod service;
 mod status;

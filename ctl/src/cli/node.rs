@@ -14,6 +14,7 @@ use super::describe::Describe;
 use super::failure::CommandFailure;
 use super::failure_tolerance::ToleranceChange;
 use super::members::Members;
+use super::removed_keys::{Destroyed, KeyOptions, RemovedKeys, is_redundant};
 use super::rollout::CanGo;
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallIdempotency};
@@ -27,6 +28,7 @@ pub(crate) enum NodeCommand {
     /// The same as `describe`
     Show(Describe),
     Remove(Remove),
+    Destroyed(Destroyed),
     CanGo(CanGo),
 }
 
@@ -35,6 +37,7 @@ pub(crate) enum NodeCommand {
 #[command(after_help = "Examples:\n  \
     musterctl node remove worker-2              a machine that is gone for good\n  \
     musterctl node remove cp-3 --dry-run        what its removal would leave\n  \
+    musterctl node remove cp-4 --rotate         and replace the CA keys that it knows\n  \
     musterctl drain worker-1                    first, if it still runs pods\n  \
     musterctl node remove cp-3 --yes            a healthy member, in a script")]
 pub(crate) struct Remove {
@@ -51,6 +54,8 @@ pub(crate) struct Remove {
     /// Remove it without a question: a member that may be alive, or what --force would lose
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    keys: KeyOptions,
 }
 
 impl NodeCommand {
@@ -63,6 +68,7 @@ impl NodeCommand {
             Self::List(members) => members.run(api, out).await,
             Self::Show(describe) => describe.run(api, out).await,
             Self::Remove(remove) => remove.run(api, out).await,
+            Self::Destroyed(destroyed) => destroyed.run(api, out).await,
             Self::CanGo(can_go) => can_go.run(api, out).await,
         }
     }
@@ -74,12 +80,14 @@ impl Remove {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { name, force, dry_run, yes } = self;
+        let Self { name, force, dry_run, yes, keys } = self;
         let what = "remove the node";
         let mut plan = Plan::ask(api, what, PlanRemovalRequest { node: name, force }).await?;
         if let Some(advice) = advice_to_drain(api, &plan).await {
             out.note(&advice);
         }
+        let remaining = plan.failure_tolerance.after.control_planes;
+        keys.check(remaining)?;
         if dry_run {
             return Ok(out.show(&plan)?);
         }
@@ -106,7 +114,14 @@ impl Remove {
             })
             .await?;
         let failure_tolerance = plan.failure_tolerance;
-        Ok(out.show(&Removed { removed: RemovedNode { name, id }, failure_tolerance })?)
+        let has_keys = plan.role == NodeRole::ControlPlane.word();
+        let offer = (has_keys && !yes && is_redundant(remaining)).then_some(name.as_str());
+        // The removal is shown also if this step fails.
+        let outcome = keys.carry_out(&id, offer, api).await;
+        let keys =
+            outcome.as_ref().ok().copied().flatten().or(has_keys.then_some(RemovedKeys::Exposed));
+        out.show(&Removed { node: RemovedNode { name, id }, failure_tolerance, keys })?;
+        outcome.map(drop)
     }
 }
 
@@ -221,8 +236,11 @@ impl Render for Plan {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Removed {
-    removed: RemovedNode,
+    #[serde(rename = "removed")]
+    node: RemovedNode,
     failure_tolerance: ToleranceChange,
+    /// None for a worker.
+    keys: Option<RemovedKeys>,
 }
 
 #[derive(Debug, Serialize)]
@@ -233,11 +251,14 @@ struct RemovedNode {
 
 impl Render for Removed {
     fn prose(&self) -> String {
-        let RemovedNode { name, id } = &self.removed;
+        let RemovedNode { name, id } = &self.node;
         let left = self.failure_tolerance.describe().map(|text| format!("\n{text}"));
+        let remaining = self.failure_tolerance.after.control_planes;
+        let keys = self.keys.map(|keys| format!("\n{}", keys.advice(name, remaining)));
         format!(
-            "Removed {name} ({id}). The name is free; the machine must be wiped to join again.{}",
-            left.unwrap_or_default()
+            "Removed {name} ({id}). The name is free; the machine must be wiped to join again.{}{}",
+            left.unwrap_or_default(),
+            keys.unwrap_or_default()
         )
     }
 }

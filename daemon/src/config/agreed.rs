@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use muster_config::{ClusterConfig, ManagedFile, NodeSettings, RequiredDevices};
+use muster_config::{
+    ClusterConfig, ManagedFile, NodeSettings, RequiredDevices, settings_of_worker,
+};
 use muster_init::settings::{MachineSettings, ManagedResource, ResourceContent};
 use muster_messages::node::ConfigFile;
 use muster_os::paths::is_muster_os;
 use muster_state::ClusterState;
-use muster_types::Role;
+use muster_types::{NodeName, Role};
 
 use super::registries;
 
@@ -24,6 +26,13 @@ pub fn of_state(state: &ClusterState) -> Result<ClusterConfig, String> {
 pub fn of_files(files: &[ConfigFile]) -> Result<ClusterConfig, String> {
     let files = files.iter().map(|file| (file.name.clone(), file.text.clone())).collect();
     ClusterConfig::parse(&files).map_err(|error| error.to_string())
+}
+
+/// Reduces the files of a message to the settings of a worker. Takes as long as parsing them.
+pub fn keep_settings_of(worker: &NodeName, files: &mut Vec<ConfigFile>) {
+    let all = files.drain(..).map(|file| (file.name, file.text)).collect();
+    let own = settings_of_worker(&all, worker);
+    files.extend(own.into_iter().map(|(name, text)| ConfigFile { name, text }));
 }
 
 /// Returns the kernel parameters and files among the settings. One of `machine.files` replaces that of a registry.

@@ -8,3 +8,4 @@ pub mod registries;
 pub mod settings;
 pub mod source;
 pub mod trial;
+pub mod worker_file;

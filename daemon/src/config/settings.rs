@@ -11,6 +11,7 @@ use muster_init::settings::{
     ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
 };
 use muster_messages::node::{ConfigFile, FetchConfigReply};
+use muster_state::feature_level::WORKERS_WITHOUT_SECRETS;
 use muster_types::{ConfigVersion, NodeName, Role};
 use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
@@ -21,8 +22,10 @@ use tracing::{error, info, warn};
 use crate::config::agreed;
 use crate::config::host::HostSettings;
 use crate::config::registries;
+use crate::config::worker_file::WorkerFile;
 use crate::health::status::{ConfigStatus, NodeStatus, StatusWriter};
 use crate::process::clock;
+use crate::startup::state_dir::StateDir;
 
 /// Interval at which settings are read back.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,6 +48,8 @@ pub struct SettingsController {
     pub status: StatusWriter,
     /// Only on Muster OS.
     pub host: Option<HostSettings>,
+    /// Only on a worker. `host` writes the same file, so one task has both.
+    pub worker_file: Option<WorkerFile>,
 }
 
 impl SettingsController {
@@ -69,6 +74,7 @@ impl SettingsController {
             }
             let of_host = self.converge_host(last_read.as_deref(), &mut status);
             let Some(host_problems) = stop.run_until_cancelled(of_host).await else { return };
+            status.secret_files = self.scrub_worker_file().await;
             let now = clock::now_millis();
             // A trial whose time is over does not begin again while the leader has yet to end it.
             let is_connected =
@@ -126,6 +132,15 @@ impl SettingsController {
         let outcome = host.converge(own).await;
         status.needs_reboot = outcome.needs_reboot;
         outcome.problems
+    }
+
+    /// Deletes the secrets of a worker's file, once the cluster can no longer return to a version whose workers keep them.
+    async fn scrub_worker_file(&self) -> Vec<String> {
+        let is_due = self.status.reader().is_worker_at(WORKERS_WITHOUT_SECRETS)
+            // Until the membership is on the disk, the next start needs the token.
+            && StateDir::membership_in(&self.state_dir).exists();
+        let Some(file) = self.worker_file.clone().filter(|_| is_due) else { return Vec::new() };
+        tokio::task::spawn_blocking(move || file.scrub()).await.unwrap_or_default()
     }
 
     /// Waits until the record can be read. Raft and etcd matter more than the settings, so the node runs meanwhile.
@@ -327,6 +342,7 @@ mod tests {
             current: watch::channel(Some(Arc::new(current))).1,
             status: StatusWriter::new(None, Vec::new()),
             host: None,
+            worker_file: None,
         }
     }
 }

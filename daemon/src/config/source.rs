@@ -68,12 +68,14 @@ impl WorkerConfigSource {
     /// is fetched again when its trial ends: without an answer, the node returns to the one before.
     pub async fn run(mut self, stop: CancellationToken) {
         let (mut last, mut trial_end) = (None, None);
-        let (mut next_peer, mut timeline) = (0, 0);
+        let (mut next_peer, mut epoch) = (0, None);
         loop {
             let view = self.status.get_and_update(|node| node.cluster_view.clone());
-            // After a recovery, the number of a lost version is given again.
-            if let Some(view) = view.as_ref().filter(|view| view.timeline != timeline) {
-                (timeline, last) = (view.timeline, None);
+            // After a recovery, the number of a lost version is given again. Before an upgrade, an older node may have
+            // sent the settings of other nodes too.
+            let current = view.as_ref().map(|view| (view.timeline, view.feature_level));
+            if current != epoch {
+                (epoch, last) = (current, None);
             }
             let wanted = view.map(|view| (view.config_version, view.config_on_trial));
             let is_over = trial_end.is_some_and(|end| end <= Instant::now());

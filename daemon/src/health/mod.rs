@@ -13,6 +13,7 @@ pub mod node_status;
 pub(crate) mod port_probes;
 mod rollouts;
 pub(crate) mod running_releases;
+mod secrets;
 pub mod status;
 mod traffic;
 pub(crate) mod warnings;

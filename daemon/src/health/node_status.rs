@@ -182,6 +182,7 @@ impl NodeStatusProvider {
             boot: None,
             os: None,
             machine_warnings: Vec::new(),
+            secret_files: std::mem::take(&mut config.secret_files),
             name: self.name.to_string(),
             ready: waiting_for.is_none(),
             waiting_for: waiting_for.unwrap_or_default(),

@@ -1,9 +1,11 @@
 //! `musterd install`: checks first, then writes what differs, and restarts a member only when asked to.
 
-use std::path::Path;
-use std::{env, io};
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
 
+use muster_config::{NodeConfig, is_scrubbed};
 use muster_files::PRIVATE_MODE;
+use muster_types::Role;
 use muster_types::error::chain;
 
 use super::binaries::{NODE_PREFIX, PackageBinaries};
@@ -13,6 +15,7 @@ use super::staging::StagedChanges;
 use super::sysctls::{NodeSysctls, SYSCTL_FILE};
 use super::systemd::{InstallLock, SERVICE, ServiceState, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE, UnitSettings};
+use crate::config::worker_file::{SOURCE_FILE, without_secrets};
 use crate::process::args::{Args, DEFAULT_CONFIG, InstallOptions};
 use crate::process::fatal::FatalError;
 use crate::startup::prepare::{self, CheckedStartup, ConfigFile, StartupBlocker};
@@ -47,7 +50,8 @@ pub fn install(
     if !is_member {
         check_room(checked.state_dir())?;
     }
-    let files = node_files(&node, &checked, &file)?;
+    let files = node_files(&node, &checked, node_file(&checked, &file, is_member))?;
+    let source = source_with_secrets(&args.config, &checked, &file);
     let binaries = new_binaries(is_member && !options.replace_binaries, say)?;
     checked.log_warnings();
     if args.check {
@@ -64,6 +68,9 @@ pub fn install(
             let mode = if *path == DEFAULT_CONFIG { PRIVATE_MODE } else { 0o644 };
             needs_restart |= changes.file(Path::new(path), text.as_deref(), mode)?;
         }
+        if let Some(path) = &source {
+            changes.file(Path::new(SOURCE_FILE), Some(&format!("{}\n", path.display())), 0o644)?;
+        }
         let has_new_sysctls = changes.file(Path::new(SYSCTL_FILE), Some(&sysctls.file()), 0o644)?;
         if let Some(binaries) = &binaries {
             binaries.copy_to(&changes.tree(Path::new(NODE_PREFIX))?)?;
@@ -76,7 +83,26 @@ pub fn install(
     if has_new_sysctls {
         sysctls.apply().iter().for_each(|warning| say(warning));
     }
+    if let Some(path) = &source {
+        say(&format!(
+            "delete {} from this machine: it has secrets of the control plane, and the worker has its own copy",
+            path.display()
+        ));
+    }
 
+    start(config, options, (is_running, is_member), &lock, say)?;
+    drop(lock);
+    progress::follow(options.wait, say)
+}
+
+/// Enables the service, and starts it unless that would restart a member unasked.
+fn start(
+    config: &NodeConfig,
+    options: &InstallOptions,
+    (is_running, is_member): (bool, bool),
+    lock: &InstallLock,
+    say: &dyn Fn(&str),
+) -> Result<(), FatalError> {
     // It also reloads the units.
     systemctl(&["enable", SERVICE])?;
     if is_running && !lock.needs_restart() {
@@ -97,15 +123,35 @@ pub fn install(
         systemctl(&["restart", SERVICE])?;
         lock.set_needs_restart(false).map_err(write_error("the node runs"))?;
     }
-    drop(lock);
-    progress::follow(options.wait, say)
+    Ok(())
+}
+
+/// Returns the text of the node's `node.yaml`. A worker that has deleted its secrets does not get them again.
+fn node_file(checked: &CheckedStartup, file: &ConfigFile, is_member: bool) -> String {
+    let has_scrubbed = is_member
+        && checked.config().role == Role::Worker
+        && fs::read_to_string(DEFAULT_CONFIG).is_ok_and(|text| is_scrubbed(&text));
+    let scrubbed = without_secrets(file.text()).filter(|_| has_scrubbed);
+    scrubbed.map_or_else(|| file.text().to_owned(), |text| text.to_string())
+}
+
+/// Returns the path of the given file, if it leaves secrets on a worker's disk. It may be the only copy, so it stays.
+fn source_with_secrets(
+    given: &Path,
+    checked: &CheckedStartup,
+    file: &ConfigFile,
+) -> Option<PathBuf> {
+    let has_secrets =
+        checked.config().role == Role::Worker && without_secrets(file.text()).is_some();
+    let path = fs::canonicalize(given).ok().filter(|_| has_secrets)?;
+    (path.is_file() && path != Path::new(DEFAULT_CONFIG)).then_some(path)
 }
 
 /// Returns the files whose change needs a restart, with `None` for one that must not exist.
 fn node_files(
     args: &Args,
     checked: &CheckedStartup,
-    file: &ConfigFile,
+    node_file: String,
 ) -> Result<[(&'static str, Option<String>); 5], FatalError> {
     let (config, state_dir) = (checked.config(), checked.state_dir());
     let (audit_file, etcd) = (config.audit.file.as_deref(), config.etcd.binary.as_deref());
@@ -113,7 +159,7 @@ fn node_files(
     let (kubernetes, pods) =
         config.kubernetes.is_some().then(|| units.kubernetes()).transpose()?.unzip();
     Ok([
-        (DEFAULT_CONFIG, Some(file.text().to_owned())),
+        (DEFAULT_CONFIG, Some(node_file)),
         (STATE_DIR_FILE, Some(format!("{}\n", state_dir.display()))),
         (KUBERNETES_FILE, kubernetes),
         (PODS_FILE, pods),

@@ -11,6 +11,7 @@ use super::ownership::{self, GENERATED_FILES, STATE_DIR_FILE};
 use super::staging::{at, ignore_missing};
 use super::systemd::{InstallLock, SERVICE, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
+use crate::config::worker_file::SOURCE_FILE;
 use crate::membership::node_reset;
 use crate::process::args::{Args, DEFAULT_CONFIG};
 use crate::process::fatal::FatalError;
@@ -76,7 +77,8 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
                 path.display()
             ));
         }
-        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE]).map_err(|error| failed(&error))?;
+        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE, SOURCE_FILE])
+            .map_err(|error| failed(&error))?;
         // The administrator's hooks stay.
         fs::remove_dir(parent(Path::new(DEFAULT_CONFIG))).ok();
     } else if let Some(path) = &state_dir {

@@ -13,6 +13,7 @@ mod network;
 mod network_policy;
 mod nodes;
 mod pod_network;
+mod revoked;
 mod saved_spec;
 mod secondary_address;
 mod source;
@@ -412,6 +413,7 @@ fn spec_without_keys(
         flags: BTreeMap::new(),
         pod_network: PodNetworkSettings::default(),
         documents: muster_types::UnitDocuments::default(),
+        revoked: Vec::new(),
         keys: KubernetesKeyFiles::default(),
         registry_logins: RegistryLogins::default(),
     }
@@ -444,6 +446,12 @@ async fn follow_spec(
             }
             let spec = Arc::clone(&specs.borrow());
             source.save(&spec).await;
+        } else {
+            // A revocation must not wait for this node's own certificates.
+            let revoked = source.revoked();
+            specs.send_if_modified(|known| {
+                std::mem::replace(&mut Arc::make_mut(known).revoked, revoked) != known.revoked
+            });
         }
         source.wait(if problem.is_some() { RETRY_DELAY } else { RESYNC_INTERVAL }).await;
     }

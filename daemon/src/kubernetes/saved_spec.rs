@@ -119,6 +119,7 @@ impl SavedSpec {
             flags,
             pod_network,
             documents,
+            revoked: Vec::new(),
             keys,
             registry_logins,
         };

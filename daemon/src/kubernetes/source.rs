@@ -10,12 +10,12 @@ use futures::future::BoxFuture;
 use muster_config::{KubernetesConfig, KubernetesSettings};
 use muster_kubernetes::last_network;
 use muster_kubernetes::preflight::{address_problem, secondary_address};
-use muster_kubernetes::spec::NodeSpec;
+use muster_kubernetes::spec::{NodeSpec, RevokedClient};
 use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernetesRequest};
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
-use muster_state::feature_level::{NETWORK_POLICIES, POD_TUNNEL};
+use muster_state::feature_level::{NETWORK_POLICIES, POD_TUNNEL, REVOCATION};
 use muster_state::{ClusterState, Command};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
@@ -29,6 +29,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::revoked;
 use super::saved_spec::SavedSpec;
 use super::secondary_address::SecondaryAddressPreference;
 use crate::config::{agreed, registries};
@@ -46,8 +47,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SAVED_SPEC_DELAY: Duration = Duration::from_secs(10);
 
 /// The addresses and the additional names that certificates are issued for. Each address has the result of
-/// [`is_claimed`]: kubelet's certificate lacks it until it is free.
-type Names = (Vec<(SocketAddr, bool)>, Vec<String>);
+/// [`is_claimed`]: kubelet's certificate lacks it until it is free. The last value is true if they are sure to name the
+/// id of this worker.
+type Names = (Vec<(SocketAddr, bool)>, Vec<String>, bool);
 
 /// Computes the spec, and keeps what need not change.
 #[derive(Debug)]
@@ -157,7 +159,9 @@ impl SpecSource {
             self.node.trust.borrow().directory.get(&self.me).map(|me| me.addresses.clone());
         let mark =
             |own: SocketAddr| (own, is_claimed(&self.node.trust.borrow(), self.me, own.ip()));
-        let names: Names = (registered.into_iter().flatten().map(mark).collect(), cert_sans);
+        let has_id = self.node.status.is_worker_at(REVOCATION);
+        let names: Names =
+            (registered.into_iter().flatten().map(mark).collect(), cert_sans, has_id);
         if !names.0.iter().any(|(known, _)| known.ip() == address) {
             return Err(format!(
                 "the cluster does not know this node under its own address {address}; NAT is not supported"
@@ -211,9 +215,16 @@ impl SpecSource {
             flags,
             pod_network,
             documents,
+            revoked: self.revoked(),
             keys,
             registry_logins,
         })
+    }
+
+    /// Returns the clients that this node's API server must deny.
+    pub(super) fn revoked(&self) -> Vec<RevokedClient> {
+        let state = self.node.status.group().map(|group| group.state());
+        state.map(|state| revoked::clients(&state, clock::now_millis())).unwrap_or_default()
     }
 
     async fn use_secondary_address(&mut self, found: Option<IpAddr>) {

@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use muster_init::units::etcd::CertificateWithKey;
 use muster_kubernetes::api::rbac;
 use muster_kubernetes::preflight::address_problem;
-use muster_kubernetes::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile, KubernetesKeyFiles};
+use muster_kubernetes::spec::{
+    API_SERVER_NAME, CONTROLLER_NAME, KeyFile, KubernetesKeyFiles, NODE_GROUP_PREFIX,
+};
 use muster_messages::node::JoinKubernetesReply;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::bundle::TrustBundle;
@@ -18,9 +20,9 @@ use muster_pki::leaf::{
 use muster_state::command::KubernetesParameters;
 use muster_state::rotation::RotatedKey;
 use muster_state::{ClusterAuthorities, ClusterState, Member};
-use muster_types::NodeId;
 use muster_types::error::chain;
 use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY, UNITS};
+use muster_types::{NodeId, NodeName};
 
 use crate::etcd::clients as etcd_clients;
 use crate::pki::certificate::ips;
@@ -154,11 +156,10 @@ impl<'a> KubernetesCertificateIssuer<'a> {
                 .map(|other| other.to_vec())
                 .collect(),
             kubelet_server: issue(self.kubelet_server())?,
-            kubelet_client: issue(client(
-                format!("system:node:{}", self.member.name),
-                Some("system:nodes"),
-            ))?,
-            proxy_client: issue(client(format!("system:{PROXY}"), None))?,
+            kubelet_client: issue(
+                self.node_client(kubelet_user(&self.member.name), Some("system:nodes")),
+            )?,
+            proxy_client: issue(self.node_client(proxy_user(), None))?,
         })
     }
 
@@ -191,7 +192,7 @@ impl<'a> KubernetesCertificateIssuer<'a> {
             (KeyFile::ApiServerToEtcd, to_etcd),
             (KeyFile::ApiServerToKubelet, client(API_SERVER.to_owned(), Some(rbac::API_SERVERS))),
             (KeyFile::FrontProxyClient, CertificateProfile::FrontProxyClient),
-            (KeyFile::ProxyClient, client(format!("system:{PROXY}"), None)),
+            (KeyFile::ProxyClient, self.node_client(proxy_user(), None)),
             (KeyFile::AdminClient, client(format!("musterd:{name}"), Some("system:masters"))),
         ];
         for (file, profile) in profiles.into_iter().chain(controller_profiles()) {
@@ -199,6 +200,12 @@ impl<'a> KubernetesCertificateIssuer<'a> {
             all.add(file, profile.authority(), self.issue(&profile, &key.public())?, &key);
         }
         Ok(all)
+    }
+
+    /// Returns a client that the member's removal revokes.
+    fn node_client(&self, user: String, group: Option<&'static str>) -> CertificateProfile {
+        let node_group = Some(format!("{NODE_GROUP_PREFIX}{}", self.member.id));
+        CertificateProfile::KubernetesClient { user, group, node_group, lifetime: NODE_LIFETIME }
     }
 
     /// A member chooses its name and reports its addresses itself. Those under which it could pass for an API
@@ -244,8 +251,16 @@ fn controller_profiles() -> impl Iterator<Item = (KeyFile, CertificateProfile)> 
     })
 }
 
+pub(crate) fn kubelet_user(node: &NodeName) -> String {
+    format!("system:node:{node}")
+}
+
+pub(crate) fn proxy_user() -> String {
+    format!("system:{PROXY}")
+}
+
 fn client(user: String, group: Option<&'static str>) -> CertificateProfile {
-    CertificateProfile::KubernetesClient { user, group, lifetime: NODE_LIFETIME }
+    CertificateProfile::KubernetesClient { user, group, node_group: None, lifetime: NODE_LIFETIME }
 }
 
 fn kubelet_server_lifetime(node: &NodeId) -> Duration {
@@ -375,7 +390,10 @@ mod tests {
         let issuer = KubernetesCertificateIssuer::new(&state, &id(7), &[], START.into()).unwrap();
         let reply = issuer.join(&KeyPair::generate().public()).unwrap();
         let subject = inspect::describe(&reply.kubelet_client.into()).unwrap().subject;
-        assert_eq!(subject, format!("O=system:nodes, CN=system:node:{name}"));
+        assert_eq!(
+            subject,
+            format!("O=system:nodes, O=muster:node:{}, CN=system:node:{name}", id(7))
+        );
     }
 
     #[test]

@@ -202,6 +202,7 @@ impl ClusterState {
             | Command::ConfirmConfig(_)
             | Command::EndTrial(_)
             | Command::Remove(_)
+            | Command::DeclareDestroyed(_)
             | Command::Recover(_)
             | Command::RestoreEtcd(_)
             | Command::AddImageArchive(_)
@@ -274,6 +275,10 @@ impl ClusterState {
                 AuditAction::RemoveNode,
                 self.actor_name(&AuditActor::Node(remove.node)),
             ),
+            Command::DeclareDestroyed(declare) => {
+                let gone = self.tombstone(&declare.node)?;
+                (declare.by, AuditAction::DeclareDestroyed, format!("removed node {}", gone.name))
+            }
             Command::RestoreEtcd(step) => self.describe_restore(step),
             Command::Recover(recover) => {
                 (recover.by, AuditAction::Recover, self.describe_recovery(recover))

@@ -96,6 +96,8 @@ pub enum Command {
     EnableKubernetes(Box<EnableKubernetes>),
     /// Adds an observation to the events. A repetition is harmless.
     RecordEvent(RecordEvent),
+    /// Records that a removed node can no longer use the keys that it knew. A repetition is harmless.
+    DeclareDestroyed(DeclareDestroyed),
     /// Continues the cluster without the nodes that it has lost. A repetition is harmless.
     Recover(RecoverCluster),
     /// Adds an archive of images to those that every node keeps. A repetition is harmless.
@@ -324,6 +326,13 @@ impl RemoveMember {
     pub const fn new(node: NodeId, by: AuditActor) -> Self {
         Self { node, by, force: false, decided_index: None }
     }
+}
+
+/// An admin's word that the machine of a removed node is destroyed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclareDestroyed {
+    pub node: NodeId,
+    pub by: AuditActor,
 }
 
 /// The command of a [`RecoveryPlan`](crate::RecoveryPlan).

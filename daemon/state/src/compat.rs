@@ -178,7 +178,7 @@ fn report_with_release() -> MemberReport {
     MemberReport { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
 }
 
-fn commands_of_level_two() -> [(&'static str, Command); 11] {
+fn commands_of_level_two() -> [(&'static str, Command); 12] {
     let put = PutOperator {
         public_key: operator_key(210),
         name: "bob".to_owned(),
@@ -194,6 +194,7 @@ fn commands_of_level_two() -> [(&'static str, Command); 11] {
     let remove_operator = RemoveOperator { public_key: operator_key(210), by: by(ADMIN) };
     [
         ("once", once()),
+        ("declare-destroyed", crate::tests::key_holders::destroyed(4, ADMIN)),
         ("put-operator", Command::PutOperator(put)),
         ("remove-operator", Command::RemoveOperator(remove_operator)),
         ("consent-to-reset", Command::ConsentToReset(consent)),
@@ -229,6 +230,13 @@ fn kept_results_are_read_as_they_were_written() {
         .done(Command::Report(MemberReport { feature_level: Some(FeatureLevel(5)), ..report(1) }));
     replica.done(once());
     guarded("kept-results", &replica.state.requests);
+}
+
+#[test]
+fn key_holders_are_read_as_they_were_written() {
+    let mut replica = crate::tests::key_holders::cluster(6);
+    replica.run(crate::fixtures::remove(4));
+    guarded("key-holder", &replica.state.key_holders[0]);
 }
 
 #[test]
@@ -272,6 +280,7 @@ fn every_command_has_a_sample() {
         Command::EnableKubernetes(_) => 26,
         Command::RecordEvent(_) => 27,
         Command::Recover(_) => 28,
+        Command::DeclareDestroyed(_) => 34,
         Command::RestoreEtcd(_) => 32,
         Command::AddImageArchive(_) => 29,
         Command::RemoveImageArchive(_) => 30,
@@ -284,7 +293,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..34).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..35).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

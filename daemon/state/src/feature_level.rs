@@ -56,6 +56,13 @@ pub const UPGRADE_DRAINS: FeatureLevel = FeatureLevel(4);
 /// The level of upgrades that reboot machines into another image.
 pub const IMAGE_UPGRADES: FeatureLevel = FeatureLevel(5);
 
+/// The level from which workers delete the secrets of their `node.yaml`.
+pub const WORKERS_WITHOUT_SECRETS: FeatureLevel = FeatureLevel(6);
+
+/// The level from which the state records the keys that removed nodes know, and every certificate of kubelet and
+/// kube-proxy is issued with the id of its node.
+pub const REVOCATION: FeatureLevel = FeatureLevel(6);
+
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
@@ -85,6 +92,7 @@ impl Command {
             Self::ChangeSlot(_) => SLOT_HOLDS,
             Self::RecordEvent(_) => EVENTS,
             Self::Recover(_) => RECOVERY,
+            Self::DeclareDestroyed(_) => REVOCATION,
             Self::RestoreEtcd(_) => ETCD_RESTORE,
             Self::AddImageArchive(_) | Self::RemoveImageArchive(_) => IMAGE_ARCHIVES,
             Self::FoundCluster(_)

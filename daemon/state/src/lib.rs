@@ -26,6 +26,7 @@ pub mod fixtures;
 mod founding;
 mod history;
 mod image_archives;
+mod key_holders;
 mod kubernetes;
 pub mod limits;
 mod members;
@@ -121,6 +122,8 @@ pub struct ClusterState {
     kubernetes: Option<command::KubernetesParameters>,
     #[serde(skip_serializing_if = "codec::is_default")]
     rotations: rotation::Rotations,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    key_holders: Vec<key_holders::KeyHolder>,
     #[serde(skip_serializing_if = "Timeline::is_first")]
     timeline: Timeline,
     /// The token that was deleted last.
@@ -180,6 +183,7 @@ impl ClusterState {
             }
             Command::Admit(admit) => self.admit(at, admit),
             Command::Remove(remove) => self.remove(at, remove),
+            Command::DeclareDestroyed(declare) => self.declare_destroyed(declare),
             Command::Report(report) => self.report(at, report),
             Command::CreateToken(create) => self.create_token(at, create),
             Command::RevokeToken(revoke) => self.revoke_token(at, revoke),

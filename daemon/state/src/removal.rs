@@ -195,6 +195,7 @@ impl ClusterState {
         node: &NodeId,
         reset: Option<PowerAction>,
     ) {
+        self.add_key_holder(node);
         self.etcd.remove_node(node);
         self.checkpoints.remove(node);
         self.members.remove(node, at, reset);

@@ -205,6 +205,7 @@ impl ClusterState {
             cross_certificates.insert(0, new.cross_certificate.clone());
             cross_certificates.truncate(MAX_CROSS_CERTIFICATES);
         }
+        self.mark_key_holders();
     }
 
     /// Ends a phase that every member works with. Returns the next one; `None` after the last.
@@ -228,7 +229,10 @@ impl ClusterState {
                 other_encryption_key = None;
                 (RotationPhase::Drop, None)
             }
-            RotationPhase::Drop => return None,
+            RotationPhase::Drop => {
+                self.release_key_holders(&keys);
+                return None;
+            }
         };
         self.rotations.current = Some(KeyRotation { keys, phase, other, other_encryption_key });
         Some(phase)

@@ -12,6 +12,7 @@ mod feature_level;
 mod founding;
 mod history;
 pub(crate) mod image_archives;
+pub(crate) mod key_holders;
 pub(crate) mod kubernetes;
 mod operators;
 mod planner;

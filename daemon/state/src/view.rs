@@ -63,7 +63,7 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
     }
 }
 
-/// The configuration in force, for the nodes that apply it.
+/// The whole configuration in force. It may have secrets of the control plane, so no worker gets it as it is.
 pub fn current_config(state: &ClusterState, now: UnixMillis) -> FetchConfigReply {
     let files = |version: ConfigVersion| {
         let revision = state.revisions().find(|revision| revision.version == version);

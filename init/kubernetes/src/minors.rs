@@ -32,9 +32,14 @@ pub(crate) const SECCOMP_DEFAULT_FIELD: KubernetesFeature = AddedIn(27);
 /// The API server's `--shutdown-watch-termination-grace-period` (#114925).
 pub(crate) const WATCH_TERMINATION: KubernetesFeature = AddedIn(27);
 
+/// The API server's `--authorization-config`, which it reloads, with its feature gate on by default (KEP-3221).
+pub(crate) const AUTHORIZATION_CONFIG: KubernetesFeature = AddedIn(30);
+
 /// kubelet's field `failCgroupV1` (KEP-4569). Its default is true since 1.35.
 pub(crate) const FAIL_CGROUP_V1_FIELD: KubernetesFeature = AddedIn(31);
 
+/// Version `v1` of the API server's `AuthorizationConfiguration` (KEP-3221).
+pub(crate) const AUTHORIZATION_CONFIG_V1: KubernetesFeature = AddedIn(32);
 /// A list of the API server's anonymous paths, without a feature gate (KEP-4633).
 pub(crate) const ANONYMOUS_PATHS: KubernetesFeature = AddedIn(32);
 /// The API server's feature gate `WatchList` may be on by default (KEP-3157). In 1.33 it is off.

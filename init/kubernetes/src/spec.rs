@@ -9,7 +9,7 @@ pub(crate) use muster_types::dns::DNS_ADDRESSES;
 use muster_types::dns::DnsSettings;
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UnitDescriptor};
 use muster_types::pod_network::PodNetworkSettings;
-use muster_types::{NodeName, Role, UnitDocuments};
+use muster_types::{NodeId, NodeName, Role, UnitDocuments};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -23,6 +23,18 @@ pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
 
 /// Name in the certificates of the controller manager and of the scheduler.
 pub const CONTROLLER_NAME: &str = "controller.muster.internal";
+
+/// Beginning of the group that the certificates of a node's kubelet and kube-proxy have. The node's id follows.
+pub const NODE_GROUP_PREFIX: &str = "muster:node:";
+
+/// Certificates with which the API server authorises no request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RevokedClient {
+    /// Those with the group of this node.
+    Node(NodeId),
+    /// Those of this user that have no node's group, as version 0.1 issued them.
+    UserWithoutNode(String),
+}
 
 /// The current spec.
 pub type SpecReceiver = watch::Receiver<Arc<NodeSpec>>;
@@ -47,6 +59,8 @@ pub struct NodeSpec {
     pub flags: BTreeMap<&'static str, CommandLineFlags>,
     pub pod_network: PodNetworkSettings,
     pub documents: UnitDocuments,
+    /// Empty on a worker.
+    pub revoked: Vec<RevokedClient>,
     pub keys: KubernetesKeyFiles,
     pub registry_logins: RegistryLogins,
 }
@@ -180,6 +194,7 @@ impl NodeSpec {
             flags: BTreeMap::new(),
             pod_network: PodNetworkSettings::default(),
             documents: UnitDocuments::default(),
+            revoked: Vec::new(),
             keys: KubernetesKeyFiles::default(),
             registry_logins: RegistryLogins::default(),
         }

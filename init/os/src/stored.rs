@@ -9,7 +9,7 @@ use muster_config::{
     ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, NodeConfig, removed_values,
 };
 use muster_files::PRIVATE_MODE;
-use muster_pki::token::Token;
+use muster_pki::token::{Token, TokenId};
 use muster_types::{NodeName, OperatorKey, OperatorRole};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ pub const REVERTED: &str = "reverted";
 pub const FAILED_ARGUMENTS: &str = "failed-arguments";
 /// Exists if the machine was reset, and has the token of that cluster again.
 pub const JOIN_ONLY: &str = "join-only";
+/// Id of the token that a worker has joined with. `node.yaml` may lack the token from then on, also once the state is lost.
+const TOKEN_ID: &str = "token-id";
 /// Key and name of a new admin, to which this machine consents.
 pub const NEW_ADMIN: &str = "new-admin";
 /// The last [`PlatformFacts`], so that a member boots without its metadata service.
@@ -128,7 +130,7 @@ impl MachineDefinition {
     pub fn document(&self) -> Result<ConfigDocument, String> {
         let check = |text: &str| text.trim().parse::<Token>().map(drop).map_err(|e| e.to_string());
         let parsed = ConfigDocument::parse(&self.node_file, &check).or_else(|error| {
-            if is_member() {
+            if is_member() || path(TOKEN_ID).exists() {
                 ConfigDocument::parse_without_token(&self.node_file)
             } else {
                 Err(error)
@@ -218,9 +220,15 @@ pub fn hardware_name(ids: &[String]) -> NodeName {
     format!("muster-{}", &digest[..8]).parse().expect("a word and digits are a node name")
 }
 
-/// Returns the id of the token in a configuration.
+/// Returns the id of the token in a configuration, or of the one that a worker has deleted from it.
 pub fn token_id(config: &NodeConfig) -> String {
-    config.token.expose().trim().split('.').next().unwrap_or_default().to_owned()
+    let given = config.token.expose().trim().split_once('.');
+    given.map_or_else(|| read_text(path(TOKEN_ID)), |(id, _)| id.to_owned())
+}
+
+/// Records the id of a worker's token, before the token is deleted.
+pub fn keep_token_id(id: &TokenId) -> Result<(), String> {
+    if read_text(path(TOKEN_ID)) == id.as_str() { Ok(()) } else { write(TOKEN_ID, id.as_str()) }
 }
 
 /// Returns the keys of the admins in a configuration.

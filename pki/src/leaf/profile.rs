@@ -41,8 +41,14 @@ pub enum CertificateProfile {
         addresses: Vec<IpAddr>,
         lifetime: Duration,
     },
-    /// A user of Kubernetes. The API server takes the common name as the user, the organisation as its group.
-    KubernetesClient { user: String, group: Option<&'static str>, lifetime: Duration },
+    /// A user of Kubernetes. The API server takes the common name as the user, each organisation as a group.
+    KubernetesClient {
+        user: String,
+        group: Option<&'static str>,
+        /// A second group, by which the certificates of one node are revoked.
+        node_group: Option<String>,
+        lifetime: Duration,
+    },
     /// The API server towards aggregated API servers.
     FrontProxyClient,
 }

@@ -111,6 +111,7 @@ fn profiles() -> Vec<(CertificateProfile, SubjectKey)> {
             CertificateProfile::KubernetesClient {
                 user: "system:node:cp1".to_owned(),
                 group: Some("system:nodes"),
+                node_group: Some("muster:node:a".to_owned()),
                 lifetime: Duration::from_hours(1),
             },
             KeyPair::generate().public(),
@@ -189,7 +190,7 @@ fn openssl_finds_the_names_and_addresses_of_a_leaf() {
                 &["DNS:kubernetes, IP Address:10.96.0.1"]
             }
             CertificateProfile::KubernetesClient { .. } => {
-                &["O = system:nodes, CN = system:node:cp1"]
+                &["O = system:nodes, O = muster:node:a, CN = system:node:cp1"]
             }
             CertificateProfile::FrontProxyClient => &["CN = front-proxy-client"],
         };

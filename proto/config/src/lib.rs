@@ -58,6 +58,7 @@ mod template;
 mod tests;
 mod tree;
 mod value;
+mod worker_settings;
 mod workers;
 mod write;
 
@@ -103,7 +104,8 @@ pub use telemetry_values::{LogEndpoint, LogLineFormat, LogTransport, MetricsAddr
 pub use template::ConfigTemplate;
 pub use tree::invisible_cause;
 pub use value::BUNDLED;
-pub use workers::for_workers;
+pub use worker_settings::settings_of_worker;
+pub use workers::{for_workers, is_scrubbed, scrub};
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

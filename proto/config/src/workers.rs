@@ -9,22 +9,96 @@ use super::fields::machine::{ROLE, TOKEN};
 use super::fields::patches::{PATCH, PATCHES};
 use super::kind::Form;
 use super::problem::Problems;
+use super::tree::{Value, YamlNode};
 use super::{tree, write};
+
+/// The first lines of a file from [`scrub`].
+const SCRUBBED: &str = "\
+# Muster has deleted the secrets that this worker does not need. To join again after a reset or a wipe, the
+# machine needs a new file: `musterctl token create --role worker --node-config FILE`.
+";
 
 /// Returns a valid document without its comments and secrets, in which every node is a worker with this token.
 pub fn for_workers(text: &str, token: &str) -> Zeroizing<String> {
     let mut root = tree::load(text, &mut Problems::default()).unwrap_or_default();
-    let is_secret = |field: &&FieldDefinition| matches!(field.content(), Content::One(kind) if matches!(kind.form(), Form::Secret { .. }));
-    // The certificate of a CA is no use without its key, so its whole section goes.
-    let secrets = NODE_FILE.fields().filter(is_secret).map(FieldDefinition::path);
-    let secrets = secrets.map(|path| path.trim_end_matches(".key").trim_end_matches(".crt"));
-    for path in secrets.chain([ROLE.path(), FOUNDERS.path()]) {
-        root.remove_at(path);
-        for patch in root.items_mut(PATCHES.path()) {
-            patch.remove_at(&format!("{}.{path}", PATCH.entry().local_path()));
-        }
+    for path in secret_paths().chain([ROLE.path(), FOUNDERS.path()]) {
+        remove_everywhere(&mut root, path);
     }
     root.add_text(ROLE.path(), "worker");
     root.add_text(TOKEN.path(), token);
     Zeroizing::new(write::document(&root))
+}
+
+/// Returns a member's document without its secrets, and without its comments, which may have former ones. `None` if it
+/// has no secret. The only token of a document stays if `may_stay` accepts it; of several, some are for other nodes.
+pub fn scrub(text: &str, may_stay: impl Fn(&str) -> bool) -> Option<Zeroizing<String>> {
+    let mut root = tree::load(text, &mut Problems::default())?;
+    let patches = root.get(PATCHES.path()).map_or(&[][..], YamlNode::items).iter();
+    let layers: Vec<_> =
+        patches.filter_map(|item| item.at(PATCH.entry().local_path())).chain([&root]).collect();
+    let tokens: Vec<_> = layers.iter().filter_map(|layer| layer.at(TOKEN.path())).collect();
+    let keeps_token = matches!(tokens[..], [YamlNode { value: Value::Scalar { text, .. }, .. }] if may_stay(text));
+    let paths: Vec<_> = secret_paths()
+        .filter(|path| *path != TOKEN.path() || !keeps_token)
+        .filter(|path| layers.iter().any(|layer| layer.at(path).is_some()))
+        .collect();
+    for path in &paths {
+        remove_everywhere(&mut root, path);
+    }
+    (!paths.is_empty()).then(|| Zeroizing::new(format!("{SCRUBBED}{}", write::document(&root))))
+}
+
+/// Returns true for a result of [`scrub`].
+pub fn is_scrubbed(text: &str) -> bool {
+    text.starts_with(SCRUBBED)
+}
+
+fn secret_paths() -> impl Iterator<Item = &'static str> {
+    let is_secret = |field: &&FieldDefinition| matches!(field.content(), Content::One(kind) if matches!(kind.form(), Form::Secret { .. }));
+    // The certificate of a CA is no use without its key, so its whole section goes.
+    let secrets = NODE_FILE.fields().filter(is_secret).map(FieldDefinition::path);
+    secrets.map(|path| path.trim_end_matches(".key").trim_end_matches(".crt"))
+}
+
+fn remove_everywhere(root: &mut YamlNode, path: &str) {
+    root.remove_at(path);
+    for patch in root.items_mut(PATCHES.path()) {
+        patch.remove_at(&format!("{}.{path}", PATCH.entry().local_path()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ConfigDocument;
+
+    const FILE: &str = "# token: secret-1
+machine: {type: control-plane, token: &token join-secret-2, ca: {crt: secret-3, key: secret-4}}
+cluster:
+  clusterName: a
+  expect: 1
+  operators: [{name: a, role: admin, publicKey: 'ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH'}]
+  secretboxEncryptionSecret: secret-5
+  etcd: {ca: {crt: secret-6, key: secret-7}}
+patches:
+  - {match: {name: 'worker-*'}, patch: {machine: {type: worker, network: {port: 7}}}}
+";
+
+    #[test]
+    fn a_scrubbed_file_has_no_secret_and_starts_the_same_worker() {
+        let text =
+            format!("{FILE}  - {{match: {{name: cp}}, patch: {{machine: {{token: *token}}}}}}");
+        let scrubbed = scrub(&text, |_| true).unwrap();
+        assert!(is_scrubbed(&scrubbed) && !scrubbed.contains("secret-"), "{}", *scrubbed);
+        assert!(scrub(&scrubbed, |_| false).is_none());
+        let document = ConfigDocument::parse_without_token(&scrubbed).unwrap();
+        let worker = document.effective(&"worker-1".parse().unwrap()).unwrap();
+        assert_eq!((worker.role, worker.network.port), (muster_types::Role::Worker, 7));
+    }
+
+    #[test]
+    fn the_only_token_stays_if_it_may() {
+        let left = |may_stay| scrub(FILE, |_| may_stay).unwrap().matches("secret-").count();
+        assert_eq!([true, false].map(left), [1, 0]);
+    }
 }

@@ -44,6 +44,7 @@ with_call_actions! {
     CreateToken "create-token" "a join token was created";
     RevokeToken "revoke-token" "a join token was revoked";
     RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
+    DeclareDestroyed "declare-destroyed" "an admin said that the machine of a removed control-plane node is destroyed";
     Recover "recover" "the cluster was continued without its majority";
     EtcdRestore "etcd-restore" "a restore of etcd began, replaced the data, failed or was aborted";
     ApplyConfig "apply-config" "a new version of the configuration was made";

@@ -22,6 +22,7 @@ mod other_network;
 mod proxy;
 mod registries;
 mod restore;
+mod revocation;
 mod rotation;
 mod routed;
 mod runtime_upgrade;

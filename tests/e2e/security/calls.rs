@@ -78,6 +78,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Health, "health", 0, &[0]),
     row(OperatorMethod::RemoveNode, "node remove cp-9 --yes", 1, &[1]),
     row(OperatorMethod::PlanRemoval, "node remove cp-9 --dry-run", 1, &[1]),
+    row(OperatorMethod::DeclareDestroyed, "node destroyed cp-9", 1, &[1]),
     row(OperatorMethod::PlanRecovery, "recover", 0, &[0]),
     row(OperatorMethod::Recover, "recover --confirm 00000000", 1, &[1]),
     row(OperatorMethod::StartRollout, "restart --dry-run", 0, &[0]),

@@ -7,5 +7,7 @@ mod calls;
 mod etcd_access;
 mod floods;
 mod operators;
+mod removed_keys;
 mod secrets;
 mod stock_tools;
+mod worker_secrets;

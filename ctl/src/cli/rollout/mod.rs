@@ -25,7 +25,7 @@ pub(crate) use self::can_go::CanGo;
 pub(crate) use self::power::PowerCommand;
 pub(crate) use self::restart::Restart;
 pub(crate) use self::rollback::Rollback;
-pub(crate) use self::start::{DrainPolicy, Start};
+pub(crate) use self::start::{DrainPolicy, MIN_REDUNDANT, Start};
 pub(crate) use self::view::explain_last;
 pub(crate) use self::watch::list_rollouts;
 

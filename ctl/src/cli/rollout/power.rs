@@ -100,6 +100,7 @@ impl PowerCommand {
         if matches!(kind, Kind::Reset(Reset { powers_off: false })) {
             print_notice(
                 "After a reset, a node joins again only if the token in its node.yaml is still valid; see `musterctl token list`. \
+                 A worker has deleted a founding token, and needs the file of `musterctl token create --role worker --node-config`. \
                  On Muster OS it waits for `musterctl apply-config`.",
             );
         }

@@ -23,7 +23,7 @@ use crate::output::{Printer, print_notice};
 const WHAT: &str = "start the rollout";
 
 /// Control-plane nodes that keep a quorum while one of them is away.
-const MIN_REDUNDANT: usize = 3;
+pub(crate) const MIN_REDUNDANT: usize = 3;
 
 /// Options of a rollout.
 #[derive(Debug, Clone, Args)]
@@ -142,6 +142,23 @@ impl Start {
             return follow(reply.rollout, self.goal(), api, out).await;
         }
         self.show(reply, api, out).await
+    }
+
+    /// Starts a rollout on all nodes with the default options, as a step of another command. Shows only warnings.
+    pub(crate) async fn with_defaults(
+        kind: Kind,
+        allow_outage: bool,
+        api: &mut ApiClient,
+    ) -> Result<(), CommandFailure> {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            start: Start,
+        }
+        let start =
+            Self { allow_outage, ..<Line as clap::Parser>::parse_from(["musterctl"]).start };
+        let request = start.request(Vec::new(), kind, api).await?;
+        send(request, api).await.map(drop)
     }
 
     /// Returns these options with `--watch`.

@@ -2,6 +2,7 @@
 //! its role may make the call, before it reads a byte of the request. Calls of the control plane
 //! are checked here once more.
 
+mod config;
 #[cfg(test)]
 mod fuzz;
 mod kubernetes;
@@ -48,7 +49,7 @@ use crate::raft::grpc_status::unavailable;
 use crate::raft::{AppliedCommand, LocalRaftError, RaftGroup, encode_evidence};
 use crate::rollout::slot_request;
 use muster_state::command::{MemberReport, RecordEvent};
-use muster_state::{Command, EtcdReport, ObservedEvent, view};
+use muster_state::{Command, EtcdReport, ObservedEvent};
 use muster_storage::MAX_SNAPSHOT;
 
 /// Maximum burst of reports of one member, and the interval after which one more is allowed. A
@@ -378,13 +379,9 @@ impl Node for NodeService {
         &self,
         request: Request<FetchConfigRequest>,
     ) -> Result<Response<FetchConfigReply>, Status> {
-        self.limit_rate(RpcCaller::of(&request)?.node_id, LimitedCall::FetchConfig)?;
-        let group = self.group().await?;
-        let state = group.state();
-        if state.birth().is_none() {
-            return Err(Status::unavailable("the cluster's founding is not committed yet"));
-        }
-        Ok(Response::new(view::current_config(&state, group.deadline_time())))
+        let node = RpcCaller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::FetchConfig)?;
+        config::fetch(&self.group().await?, node).await.map(Response::new)
     }
 
     async fn fetch_audit(

@@ -30,6 +30,25 @@ const DRY_RUNS: usize = 64;
 /// Nodes with the same change that check new flags before they are applied.
 const FLAG_CHECKS: usize = 3;
 
+/// Returns a dry run with only the settings that this member may know.
+async fn request_for(
+    member: &muster_state::Member,
+    mut request: wire::ApplyConfigRequest,
+) -> Result<wire::ApplyConfigRequest, Status> {
+    if member.is_control_plane() {
+        return Ok(request);
+    }
+    let name = member.name.clone();
+    let filtered = tokio::task::spawn_blocking(move || {
+        let all = request.files.into_iter().map(|file| (file.name, file.text)).collect();
+        let own = muster_config::settings_of_worker(&all, &name).into_iter();
+        request.files = own.map(|(name, text)| wire::ConfigFile { name, text }).collect();
+        request.message.clear();
+        request
+    });
+    filtered.await.map_err(|error| Status::internal(error.to_string()))
+}
+
 impl OperatorContext {
     pub(super) async fn get_config(
         &self,
@@ -230,15 +249,15 @@ impl OperatorContext {
         let (state, begun) = (&self.group.state(), tokio::time::Instant::now());
         let asked = self.by_liveness(names).into_iter().map(|node| async move {
             let answer = async {
-                let (id, left) = (
-                    state.find(&node).map_err(refusal_status)?.id,
+                let (member, left) = (
+                    state.find(&node).map_err(refusal_status)?,
                     DRY_RUN_TIMEOUT.as_secs().saturating_sub(begun.elapsed().as_secs()),
                 );
                 self.call_node_within(
                     Duration::from_secs(left),
                     &caller.key,
-                    id,
-                    (OperatorMethod::ApplyConfig, request),
+                    member.id,
+                    (OperatorMethod::ApplyConfig, &request_for(member, request.clone()).await?),
                 )
                 .await
             };

@@ -56,7 +56,12 @@ impl OperatorContext {
             .ok_or_else(|| Status::unauthenticated("no longer an operator"))?;
         let user = format!("muster:{}", operator.name);
         let subject = format!("user {user} in {group} for {} s", lifetime.as_secs());
-        let profile = CertificateProfile::KubernetesClient { user, group: Some(group), lifetime };
+        let profile = CertificateProfile::KubernetesClient {
+            user,
+            group: Some(group),
+            node_group: None,
+            lifetime,
+        };
         let leaf = leaf::issue(authority, &profile, &key, clock::now())
             .map_err(|error| Status::internal(chain(&error)))?;
         let action =

@@ -1,10 +1,11 @@
 //! What Muster OS adds to the operator API: its `node.yaml`, and upgrades that reboot.
 
+use muster_config::ConfigDocument;
 use muster_init::units::ProgramVersion;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_os::paths::is_muster_os;
 use muster_state::command::StartRollout;
-use muster_state::feature_level::IMAGE_UPGRADES;
+use muster_state::feature_level::{IMAGE_UPGRADES, WORKERS_WITHOUT_SECRETS};
 use muster_state::rollout::Disruption;
 use muster_state::{AuditAction, ClusterState};
 use tonic::Status;
@@ -12,14 +13,24 @@ use tonic::Status;
 use super::OperatorContext;
 use super::audit::subject_on;
 use super::context::CallContext;
+use crate::config::worker_file::without_secrets;
 
 impl OperatorContext {
     pub(super) async fn replace_node_file(
         &self,
         caller: &CallContext,
-        request: wire::ReplaceNodeFileRequest,
+        mut request: wire::ReplaceNodeFileRequest,
     ) -> Result<wire::ReplaceNodeFileReply, Status> {
         let (node, call) = (self.target(caller)?, OperatorMethod::ReplaceNodeFile);
+        let state = self.group.state();
+        if state.feature_level() >= WORKERS_WITHOUT_SECRETS && !state.is_control_plane(&node) {
+            // A file with a mistake may have its secrets anywhere.
+            ConfigDocument::parse_without_token(&request.text)
+                .map_err(|error| Status::failed_precondition(error.in_file("node.yaml")))?;
+            if let Some(scrubbed) = without_secrets(&request.text) {
+                request.text = scrubbed.to_string();
+            }
+        }
         if request.dry_run {
             return self.call_node(&caller.key, node, call, &request).await;
         }

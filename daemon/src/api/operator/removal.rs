@@ -7,7 +7,7 @@ use muster_gossip::LivenessView;
 use muster_init::units::etcd::client::CallErrorKind;
 use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
-use muster_state::command::RemoveMember;
+use muster_state::command::{DeclareDestroyed, RemoveMember};
 use muster_state::rollout::{HoldPhase, SlotClaim, SlotOperation};
 use muster_state::{
     AuditAction, AuditActor, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep,
@@ -100,6 +100,22 @@ impl OperatorContext {
             removal.await?
         };
         Ok(wire::RemoveNodeReply { name: name.to_string(), id: remove.node.to_string() })
+    }
+
+    pub(super) async fn declare_destroyed(
+        &self,
+        caller: &CallContext,
+        request: wire::DeclareDestroyedRequest,
+    ) -> Result<wire::DeclareDestroyedReply, Status> {
+        let state = self.current().await?;
+        let node = state.find_removed(&request.node).map_err(refusal_status)?;
+        // Below the level of the command there is no holder.
+        if state.is_key_holder(&node) {
+            self.propose(Command::DeclareDestroyed(DeclareDestroyed { node, by: caller.actor }))
+                .await?;
+        }
+        let name = state.tombstone(&node).map(|gone| gone.name.to_string()).unwrap_or_default();
+        Ok(wire::DeclareDestroyedReply { name, id: node.to_string() })
     }
 
     /// Removes a node for a reset. Returns its name.

@@ -6,7 +6,7 @@ use crate::health::finding::RuleOutcome::{Omitted, Unknown};
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::InputCost::{Local, Probes, Status};
 use crate::health::inputs::{HealthInputs, InputCost};
-use crate::health::{checks, etcd, rollouts, traffic, warnings};
+use crate::health::{checks, etcd, rollouts, secrets, traffic, warnings};
 
 /// The effect of a finding on `musterctl health`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -239,6 +239,22 @@ pub(super) const CONDITIONS: &[Condition] = &[
         cost: Status,
         next: "pki show",
         rule: |of| found(warnings::expiring(of.state, &of.nodes, of.now)),
+    },
+    Condition {
+        id: "removed-node-keys",
+        name: "no removed node knows the CA keys",
+        severity: Warning,
+        cost: Local,
+        next: "pki rotate machine etcd kubernetes front-proxy service-account",
+        rule: secrets::removed_key_holders,
+    },
+    Condition {
+        id: "worker-secrets",
+        name: "workers keep no secret of the control plane",
+        severity: Warning,
+        cost: Status,
+        next: "",
+        rule: secrets::workers_with_secrets,
     },
     Condition {
         id: "disk-space",

@@ -236,11 +236,30 @@ fn a_rejection_by_etcd_counts_from_the_control_plane_only_and_names_the_node() {
     assert_eq!(check.unwrap().detail, "node-1: denied");
 }
 
+/// Returns the state at level 6, without the third control-plane node.
+fn after_a_removal(replica: &TestReplica) -> ClusterState {
+    use muster_state::command::RaiseFeatureLevel;
+    use muster_state::{Command, MemberReport, fixtures as with};
+
+    let (mut replica, level) = (replica.clone(), muster_types::FeatureLevel(6));
+    for number in 1..=3 {
+        replica.done(Command::Report(MemberReport {
+            feature_level: Some(level),
+            ..with::report(number)
+        }));
+    }
+    replica
+        .done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level, by: with::by(with::ADMIN) }));
+    replica.run(with::remove(3));
+    replica.state
+}
+
 #[test]
 fn each_condition_is_found_and_a_sound_cluster_has_none() {
     let mut replica = TestReplica::with_etcd(3);
     replica.run(install(0, 1));
     replica.done(enable_kubernetes("10.244.0.0/16", 1));
+    let exposed = after_a_removal(&replica);
     let node = |index, size| wire::NodeStatusReply {
         name: "node-1".to_owned(),
         version: VERSION.to_owned(),
@@ -280,6 +299,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         etcd_rejection: "MemberAdd: permission denied".to_owned(),
         network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         machine_warnings: vec!["swap is on".to_owned()],
+        secret_files: vec!["/root/node.yaml".to_owned()],
         config: Some(wire::NodeConfigStatus {
             node_file_blanks: vec!["3: patches[0].match.name".to_owned()],
             ..Default::default()
@@ -293,7 +313,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         probes: listed("other"),
         now: replica.state.now().saturating_add(Duration::from_hours(3_600 * 24)),
         cordoned: ["node-1".parse().unwrap()].into(),
-        ..inputs(&replica.state)
+        ..inputs(&exposed)
     };
     for row in CONDITIONS.iter().filter(|row| row.severity == Severity::Warning) {
         assert_eq!(one(&unsound, row.id).warning, !row.id.starts_with("rollout-"), "{}", row.id);

@@ -26,6 +26,8 @@ pub struct ConfigStatus {
     pub mirrors: BTreeMap<String, Vec<String>>,
     /// Muster OS has other settings than those that it has booted with.
     pub needs_reboot: bool,
+    /// On a worker: the files that have secrets of the control plane, each with its remedy.
+    pub secret_files: Vec<String>,
     /// The devices that it requires.
     pub devices: RequiredDevices,
     /// Its schedule of etcd's snapshots.

@@ -288,6 +288,11 @@ pub struct StatusReader {
 }
 
 impl StatusReader {
+    /// Returns true on a worker that knows its cluster to have at least this feature level.
+    pub fn is_worker_at(&self, level: muster_types::FeatureLevel) -> bool {
+        self.cluster_view().is_some_and(|view| view.feature_level >= u32::from(level))
+    }
+
     /// Reads a part. The status is locked meanwhile, so `read` must not read it again.
     pub fn get<T>(&self, read: impl FnOnce(&NodeStatus) -> T) -> T {
         read(&self.node.borrow())

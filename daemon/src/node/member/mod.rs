@@ -28,6 +28,7 @@ use crate::audit::events;
 use crate::config::host::HostSettings;
 use crate::config::settings::SettingsController;
 use crate::config::source::{CurrentConfig, WorkerConfigSource};
+use crate::config::worker_file::WorkerFile;
 use crate::health::status::{
     BuiltinKubernetesService, NodeLifecycleStage, StatusReader, StatusWriter,
 };
@@ -303,6 +304,10 @@ impl MemberRuntime {
             has_kubernetes: self.prepared.config.kubernetes.is_some(),
             current: member_tasks.config.subscribe(),
             status: self.status.clone(),
+            worker_file: (self.prepared.config.role == Role::Worker).then(|| WorkerFile {
+                path: self.prepared.config_file.clone(),
+                token: self.prepared.token.id.clone(),
+            }),
             host: HostSettings::new(
                 self.prepared.identity.node_id(),
                 WorkerConfigSource {

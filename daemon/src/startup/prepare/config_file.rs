@@ -115,6 +115,21 @@ impl ConfigFile {
         FatalError::Config { path: self.path.clone(), source }
     }
 
+    /// Returns true if a worker has deleted secrets from it.
+    pub(super) fn is_scrubbed(&self) -> bool {
+        muster_config::is_scrubbed(&self.text)
+    }
+
+    /// The error for a machine that is no member any more, and has deleted its token.
+    pub(super) fn cannot_join(&self) -> FatalError {
+        FatalError::Machine(format!(
+            "this machine is no member, and {} has no usable machine.token: a worker deletes the founding token \
+             after its join\ntry: `musterctl token create --role worker --node-config FILE`, then here \
+             `musterd install --config FILE`",
+            self.path.display()
+        ))
+    }
+
     pub(super) fn digest(&self) -> [u8; 32] {
         let digest = digest::digest(&digest::SHA256, self.text.as_bytes());
         digest.as_ref().try_into().expect("SHA-256 has 32 bytes")

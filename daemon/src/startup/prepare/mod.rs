@@ -73,6 +73,8 @@ pub struct PreparedNode {
     /// Snapshot that etcd must still be started from.
     pub restore_etcd: Option<EtcdRestoreSource>,
     pub paths: NodePaths,
+    /// The file of `--config`.
+    pub config_file: PathBuf,
 }
 
 impl PreparedNode {
@@ -165,14 +167,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         config.check_blanks().map_err(|problems| file.invalid(problems))?;
         check_authorities(&config)?;
     }
-    let token = match token {
-        Ok(token) => NodeToken::usable(token, membership.as_mut()),
-        // A founder without a certificate may still have to commit the founding, with the token.
-        Err(problems) => match membership.as_ref().filter(|known| known.certificate().is_some()) {
-            Some(known) => NodeToken::unusable(known, file.describe(&problems)),
-            None => return Err(file.invalid(problems).into()),
-        },
-    };
+    let token = node_token(token, membership.as_mut(), file)?;
     let member = known.as_ref().map(|(me, _)| me.node_id()).zip(membership.as_ref());
     let addresses = addresses::choose(args.address, &config, member)?;
     let (mut etcd, mut etcd_problem) = (None, None);
@@ -202,6 +197,26 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         etcd_problem,
         config_file: args.config,
     })
+}
+
+/// Returns the token of the file. Only a member starts without a usable one.
+fn node_token(
+    token: Result<muster_pki::token::Token, muster_config::ConfigError>,
+    membership: Option<&mut NodeMembership>,
+    file: &ConfigFile,
+) -> Result<NodeToken, FatalError> {
+    let problems = match token {
+        Ok(token) => return Ok(NodeToken::usable(token, membership)),
+        Err(problems) => problems,
+    };
+    // A founder without a certificate may still have to commit the founding, with the token.
+    match membership.filter(|known| known.certificate().is_some()) {
+        Some(known) => {
+            Ok(NodeToken::unusable(known, (!file.is_scrubbed()).then(|| file.describe(&problems))))
+        }
+        None if file.is_scrubbed() => Err(file.cannot_join()),
+        None => Err(file.invalid(problems)),
+    }
 }
 
 fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
@@ -482,6 +497,7 @@ impl CheckedStartup {
             etcd,
             restore_etcd,
             paths,
+            config_file: self.config_file,
         })
     }
 }

@@ -28,11 +28,11 @@ impl NodeToken {
         Self { token, id, problems: None }
     }
 
-    /// Starts a member without its token.
-    pub(super) fn unusable(membership: &NodeMembership, problems: String) -> Self {
+    /// Starts a member without its token. It has no problems if it has deleted the token itself.
+    pub(super) fn unusable(membership: &NodeMembership, problems: Option<String>) -> Self {
         let token = Token::generate();
         let id = membership.token_id.clone().unwrap_or_else(|| token.id().clone());
-        Self { token, id, problems: Some(problems) }
+        Self { token, id, problems }
     }
 
     /// Stores the id with the membership, if it differs.

@@ -56,7 +56,12 @@ fn authority() -> (TlsAcceptor, Arc<NodeSpec>) {
     });
     let mut spec = NodeSpec::example();
     spec.keys.insert(KeyFile::Authority, ca.certificate_pem());
-    let user = CertificateProfile::KubernetesClient { user: "node".into(), group: None, lifetime };
+    let user = CertificateProfile::KubernetesClient {
+        user: "node".into(),
+        group: None,
+        node_group: None,
+        lifetime,
+    };
     spec.keys.insert(KeyFile::ProxyClient, certify(user));
     let mut roots = RootCertStore::empty();
     roots.add(ca.certificate().clone()).unwrap();

@@ -8,6 +8,7 @@ use muster_types::ETCD_CLIENT_PORT;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
 use serde_json::{Value, json};
 
+use super::authorization;
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::balancer::{SHUTDOWN_DELAY, SHUTDOWN_DELAY_FLAG};
 use crate::minors;
@@ -49,7 +50,7 @@ fn render(unit: &mut Renderer<'_>) {
     unit.list("service-cluster-ip-range", spec.network.service_subnets());
 
     render_anonymous(unit);
-    unit.flag("authorization-mode", "Node,RBAC");
+    authorization::render(unit);
     unit.flag("enable-admission-plugins", "NodeRestriction");
     // Drivers for networks and storage need it.
     unit.flag("allow-privileged", true);

@@ -175,6 +175,9 @@ impl UnitDefinition {
         (self.render)(&mut renderer);
         for (name, value) in spec.flags.get(self.name.as_str()).into_iter().flatten() {
             match renderer.flags.get(name) {
+                // These have no effect without the mode `Webhook`, and the API server rejects them next to the file.
+                _ if name.starts_with("authorization-webhook-")
+                    && renderer.flags.contains_key("authorization-config") => {}
                 Some(own) if EXTENDED_FLAGS.contains(&name.as_str()) => {
                     let both = format!("{own},{value}");
                     renderer.flag(name, both.trim_end_matches(','));

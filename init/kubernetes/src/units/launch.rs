@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::authorization;
 use super::definition::UnitDefinition;
 use super::document_checks::host_drop_ins;
 use super::proxy::{grant_access, has_nftables};
@@ -109,7 +110,7 @@ impl Launcher {
         let version = runtime.block_on(self.unit.version(&host))?;
         runtime.block_on(self.check_version(version)).map_err(io::Error::other)?;
         create_private_directory(&self.log_dir())?;
-        let spec = self.write_keys()?;
+        let spec = self.write_reloaded_files(Some(version))?;
         if self.unit.name.as_str() == KUBELET {
             self.host.record_runtime()?;
         }
@@ -184,8 +185,12 @@ impl Launcher {
         }
     }
 
-    /// Writes the unit's keys, and returns the spec that they are from.
-    pub(super) fn write_keys(&self) -> io::Result<Arc<NodeSpec>> {
+    /// Writes the files that the unit reads again while it runs: its keys, and the authorizers of an API server whose
+    /// version is known. Returns the spec that they are from.
+    pub(super) fn write_reloaded_files(
+        &self,
+        version: Option<ProgramVersion>,
+    ) -> io::Result<Arc<NodeSpec>> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let spec = Arc::clone(&self.specs.borrow());
         make_directory(Path::new(RUN_DIR), (0, 0), 0o711)?;
@@ -194,6 +199,15 @@ impl Launcher {
             replace_if_changed(
                 Path::new(&self.unit.key_path(*file)),
                 spec.keys.get(*file).as_bytes(),
+                self.file_mode(),
+            )?;
+        }
+        if let Some(version) = version.filter(|_| self.unit.name.as_str() == API_SERVER) {
+            let text =
+                format!("{:#}\n", authorization::configuration(version.minor, &spec.revoked));
+            replace_if_changed(
+                Path::new(&authorization::path()),
+                text.as_bytes(),
                 self.file_mode(),
             )?;
         }

@@ -2,6 +2,7 @@
 //! module with its [`UnitDefinition`].
 
 mod api_server;
+mod authorization;
 mod cgroup;
 mod containerd;
 mod controller_manager;

@@ -119,6 +119,21 @@ fn dual_stack_names_both_families_the_primary_one_first() {
 }
 
 #[test]
+fn flags_that_conflict_with_the_file_of_authorizers_do_not_stop_the_api_server() {
+    let authorization = |minor, name: &str, value: &str| {
+        let mut spec = NodeSpec::example();
+        spec.flags.insert(API_SERVER, [(name.to_owned(), value.to_owned())].into());
+        let lines = rendered(&spec, minor);
+        let flags =
+            lines.iter().filter_map(|line| line.strip_prefix("kube-apiserver --authorization-"));
+        flags.filter_map(|flag| flag.split('=').next()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(authorization(34, "authorization-webhook-version", "v1"), "config");
+    let gate = "StructuredAuthorizationConfiguration=false";
+    assert_eq!(authorization(31, "feature-gates", gate), "mode");
+}
+
+#[test]
 fn the_parts_of_the_network_can_be_left_to_others() {
     let mut spec = NodeSpec::example();
     (spec.network.has_bridge, spec.network.has_dns, spec.network.has_proxy) = (false, false, false);

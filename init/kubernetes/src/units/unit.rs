@@ -193,8 +193,9 @@ impl SupervisedUnit {
         let Launcher { unit, specs, started, .. } = &*self.launcher;
         let mut specs = specs.clone();
         while !matches!(timeout(KEY_INTERVAL, specs.changed()).await, Ok(Err(_))) {
-            let launcher = Arc::clone(&self.launcher);
-            let spec = match async { spawn_blocking(move || launcher.write_keys()).await? }.await {
+            let (launcher, version) = (Arc::clone(&self.launcher), self.started_version());
+            let write = move || launcher.write_reloaded_files(version);
+            let spec = match async { spawn_blocking(write).await? }.await {
                 Ok(spec) => spec,
                 Err(error) => {
                     warn!(

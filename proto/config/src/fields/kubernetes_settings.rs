@@ -92,7 +92,7 @@ table! {
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
         .doc("Objects that Muster creates in Kubernetes.")
-        .note("An object that is removed here is deleted. Every node can read these manifests.")
+        .note("An object that is removed here is deleted. Workers do not get these manifests.")
         .example("[{name: web, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: web}}'}]");
 
     INLINE_NAME: String = Field::required("cluster.inlineManifests[].name", &kind::MANIFEST_NAME)

@@ -1,0 +1,132 @@
+//! Deletes the secrets of a worker's `node.yaml`: the founding token, the key for Secrets and the keys of CAs. A member
+//! starts without them, in every released version.
+//!
+//! Only the machine's own file is changed. Any other may be the operator's only copy, or that of other nodes, so it is
+//! reported.
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use muster_config::{ConfigDocument, MAX_BYTES, scrub};
+use muster_files::PRIVATE_MODE;
+use muster_os::paths::is_muster_os;
+use muster_os::stored;
+use muster_pki::Zeroizing;
+use muster_pki::token::{Token, TokenId};
+use muster_types::error::chain;
+use tracing::info;
+
+use crate::process::args::DEFAULT_CONFIG;
+
+/// Has the path of the file that `musterd install` has copied, if that had secrets.
+pub(crate) const SOURCE_FILE: &str = "/etc/muster/installed-from";
+
+/// `musterctl init` writes it beside the operator's copy of `node.yaml`.
+const OPERATOR_KEY: &str = "operator.key";
+
+/// Returns the text that a worker keeps; `None` if it has nothing to delete. A token of `token create` stays: a worker
+/// that is reset joins again with it.
+pub(crate) fn without_secrets(text: &str) -> Option<Zeroizing<String>> {
+    scrub(text, |token| token.trim().parse::<Token>().is_ok_and(|token| token.id().is_join_only()))
+}
+
+/// The file that a worker was started with.
+#[derive(Debug, Clone)]
+pub struct WorkerFile {
+    pub path: PathBuf,
+    /// Id of the token that the worker has joined with.
+    pub token: TokenId,
+}
+
+impl WorkerFile {
+    /// Deletes the secrets. Returns a line for each file that still has some, with the remedy. Blocks.
+    pub(super) fn scrub(&self) -> Vec<String> {
+        let own =
+            if is_muster_os() { stored::path(stored::NODE_FILE) } else { DEFAULT_CONFIG.into() };
+        let source =
+            fs::read_to_string(SOURCE_FILE).ok().filter(|_| self.path == Path::new(DEFAULT_CONFIG));
+        let source = source.map(|line| PathBuf::from(line.trim_end_matches('\n')));
+        let source = source.filter(|path| read_without_secrets(path).is_some()).map(|path| {
+            format!("{}, which `musterd install` has copied; delete it there", path.display())
+        });
+        self.scrub_if_at(&own).into_iter().chain(source).collect()
+    }
+
+    fn scrub_if_at(&self, own: &Path) -> Option<String> {
+        if is_muster_os() {
+            // Without it the file would be invalid after a reset. The next pass tries again.
+            stored::keep_token_id(&self.token).ok();
+        }
+        let (text, shown) = (read_without_secrets(&self.path)?, self.path.display());
+        let is_own = fs::canonicalize(&self.path).is_ok_and(|path| path == own)
+            && !own.with_file_name(OPERATOR_KEY).exists();
+        if !is_own {
+            return Some(format!(
+                "{shown}, which others may need; start the worker with a copy in {DEFAULT_CONFIG}, or delete the \
+                 token and the keys from the file"
+            ));
+        }
+        let error =
+            replace(own, &text).inspect(|()| info!("secrets deleted from node.yaml")).err()?;
+        Some(format!("{shown} ({}); delete the token and the keys from the file", chain(&error)))
+    }
+}
+
+/// Returns `None` unless a regular file is there and has secrets. A FIFO keeps nothing.
+fn read_without_secrets(path: &Path) -> Option<Zeroizing<String>> {
+    fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+    let mut text = Zeroizing::new(String::new());
+    fs::File::open(path).ok()?.take(MAX_BYTES as u64 + 1).read_to_string(&mut text).ok()?;
+    without_secrets(&text)
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    // An editor may be halfway through the file, and the worker must start with the result.
+    ConfigDocument::parse_without_token(text).map_err(|_| io::Error::other("it is not valid"))?;
+    let old = fs::File::options().write(true).open(path)?;
+    muster_files::replace(path, text.as_bytes(), PRIVATE_MODE)?;
+    // Its blocks would keep the secrets until they are used again. With another name it is somebody's copy.
+    let about = old.metadata()?;
+    if about.nlink() == 0 {
+        old.write_all_at(&vec![0; usize::try_from(about.len()).unwrap_or_default()], 0)?;
+        old.sync_data()?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_machines_own_file_is_changed_and_any_other_is_reported() {
+        let token = Token::generate();
+        let text = format!(
+            "machine: {{type: worker, token: {}}}\ncluster: {{clusterName: a, expect: 1, operators: [{{name: a, \
+             role: admin, publicKey: 'ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH'}}]}}",
+            *token.expose()
+        );
+        let root = tempfile::tempdir().unwrap();
+        let [own, shared] = ["node.yaml", "shared.yaml"].map(|name| root.path().join(name));
+        let is_reported = |path: &Path| {
+            WorkerFile { path: path.to_owned(), token: token.id().clone() }
+                .scrub_if_at(&own)
+                .is_some()
+        };
+        let is_whole = |path| fs::read_to_string(path).unwrap() == text;
+        fs::write(&shared, &text).unwrap();
+        std::os::unix::fs::symlink(&shared, &own).unwrap();
+        assert!(is_reported(&shared) && is_reported(&own) && is_whole(&own));
+
+        fs::remove_file(&own).unwrap();
+        fs::hard_link(&shared, &own).unwrap();
+        fs::write(root.path().join(OPERATOR_KEY), "").unwrap();
+        assert!(is_reported(&own) && is_whole(&own));
+
+        fs::remove_file(root.path().join(OPERATOR_KEY)).unwrap();
+        assert!(!is_reported(&own) && is_whole(&shared));
+        assert!(!fs::read_to_string(&own).unwrap().contains(token.id().as_str()));
+    }
+}

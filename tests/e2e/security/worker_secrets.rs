@@ -1,0 +1,179 @@
+//! What a worker keeps of `node.yaml`, and what it gets of the cluster's configuration.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::output_of;
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
+use serde_json::json;
+
+use super::removed_keys::warning;
+
+const KEY: &str = "a2V5LW9mLXRoZS1zZWNyZXRzLTAxMjM0NTY3ODlhYmM=";
+
+const CONFIG: &str = "
+patches:
+  - {match: {role: control-plane}, patch: {machine: {nodeLabels: {a: not-for-workers}}}}
+  - {match: {role: worker}, patch: {machine: {nodeLabels: {a: only-for-workers}}}}
+";
+
+/// Gives worker-1 the cluster's file with a key for Secrets, in the fields that the previous release knows.
+fn install_file(cluster: &LabCluster) -> Result<PathBuf> {
+    let mut document = cluster.document()?;
+    let common = &document["cluster"];
+    document["cluster"] = json!({"clusterName": common["clusterName"], "expect": 1, "operators": common["operators"], "secretboxEncryptionSecret": KEY});
+    let directory = cluster.node("worker-1").host.dir().join("etc/muster");
+    fs::create_dir_all(&directory)?;
+    cluster.write_config(&directory.join("node.yaml"), &document)?;
+    Ok(directory.join("node.yaml"))
+}
+
+/// Lists the files of worker-1 that have the founding token or the key for Secrets.
+fn files_with_secrets(cluster: &LabCluster) -> Result<String> {
+    let (document, mut grep) = (cluster.document()?, std::process::Command::new("grep"));
+    let token = document["machine"]["token"].as_str().context("no token")?;
+    grep.args(["-rlF", "-e", token, "-e", KEY]).arg(cluster.node("worker-1").host.dir());
+    Ok(output_of(&mut grep)?.out)
+}
+
+/// Starts worker-1 with an `/etc` of its own, whose changes are in its directory.
+fn start_installed(cluster: &mut LabCluster, version: DaemonVersion) -> Result<()> {
+    let dir = cluster.node("worker-1").host.dir().display().to_string();
+    let script = format!(
+        "mkdir -p {dir}/work && mount -t overlay -o lowerdir=/etc,upperdir={dir}/etc,workdir={dir}/work overlay /etc &&
+         exec {} \"$@\"",
+        version.musterd()?.display()
+    );
+    cluster.write_hook("boot", &script)?;
+    cluster.node_mut("worker-1").installed = Some(cluster.config.with_file_name("boot"));
+    cluster.start_with("worker-1", Path::new("/etc/muster/node.yaml"), &[])
+}
+
+fn has_in_memory(cluster: &LabCluster, node: &str, text: &str) -> Result<bool> {
+    let is_daemon = |pid: &u32| {
+        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.ends_with("musterd"))
+    };
+    let pid = cluster.node(node).host.pids()?.into_iter().find(is_daemon).context("no musterd")?;
+    let (memory, maps) = (
+        fs::File::open(format!("/proc/{pid}/mem"))?,
+        fs::read_to_string(format!("/proc/{pid}/maps"))?,
+    );
+    for line in maps.lines().filter(|line| line.contains(" rw")) {
+        let mut bounds = line.split(['-', ' ']).filter_map(|hex| u64::from_str_radix(hex, 16).ok());
+        let (start, end) = bounds.next().zip(bounds.next()).context("no range")?;
+        let mut bytes = vec![0; usize::try_from(end - start)?];
+        if memory.read_exact_at(&mut bytes, start).is_ok()
+            && String::from_utf8_lossy(&bytes).contains(text)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The workers get a dry run, a trial and its fallback. One of them runs the previous release.
+fn workers_get_only_their_settings(cluster: &LabCluster) -> Result<()> {
+    let file = cluster.operator.dir().join("config.yaml");
+    for (text, options) in [
+        (CONFIG.to_owned(), ""),
+        (format!("{CONFIG}machine: {{nodeLabels: {{b: c}}}}"), " --try 10m"),
+    ] {
+        fs::write(&file, text)?;
+        let apply = format!("config apply -f {}", file.display());
+        cluster.run(&format!("{apply} --dry-run"))?.success()?;
+        cluster.run(&format!("{apply}{options}"))?.success()?;
+    }
+    eventually("the trial on both workers", || {
+        let check = warning(cluster, "config-applied")?.unwrap_or_default();
+        ensure!(!check["nodes"].to_string().contains("worker"), "{check}");
+        Ok(())
+    })?;
+    for node in ["worker-1", "worker-2"] {
+        ensure!(has_in_memory(cluster, node, "only-for-workers")?, "{node} lacks its settings");
+        ensure!(!has_in_memory(cluster, node, "not-for-workers")?, "{node} has those of others");
+    }
+    cluster.run("config confirm")?.success().map(drop)
+}
+
+#[test]
+fn a_worker_keeps_no_secret_of_the_control_plane_and_still_does_its_work() {
+    scenario("worker-secrets", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(3))?;
+        let (document, own_file) = (cluster.document()?, install_file(&cluster)?);
+        cluster.start("cp-1")?;
+        cluster.start("worker-2")?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+        cluster.until_members("two workers", |members| members["members"][2].is_object())?;
+        eventually("the secrets to go, and a warning about the shared file", || {
+            let (left, check) = (
+                files_with_secrets(&cluster)?,
+                warning(&cluster, "worker-secrets")?.unwrap_or_default(),
+            );
+            ensure!(left.is_empty() && check["nodes"] == json!(["worker-2"]), "{left} {check}");
+            Ok(())
+        })?;
+        ensure!(cluster.document()? == document, "the shared file was changed");
+
+        cluster.stop("worker-1")?;
+        start_installed(&mut cluster, DaemonVersion::Previous)?;
+        workers_get_only_their_settings(&cluster)?;
+        cluster.stop("worker-1")?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+
+        // A new machine that knows only this worker.
+        let (mut hinted, file) = (document.clone(), cluster.operator.dir().join("hinted.yaml"));
+        hinted["machine"]["discovery"]["static"] = json!([cluster.node("worker-1").host.ip()]);
+        cluster.write_config(&file, &hinted)?;
+        cluster.start_with("worker-3", &file, &[])?;
+        cluster.until_complete()?;
+
+        cluster.stop("worker-1")?;
+        cluster.run("node remove worker-1 --yes")?.success()?;
+        fs::remove_dir_all(cluster.node("worker-1").host.dir().join("state"))?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+        let mut wiped = cluster.node_mut("worker-1").process.take().context("no process")?;
+        ensure!(
+            wiped.wait_exit(HEALTHY)?.code() == Some(78),
+            "a wiped worker has started without a token"
+        );
+        fs::remove_file(&own_file)?;
+        cluster
+            .run(&format!("token create --role worker --node-config {}", own_file.display()))?
+            .success()?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+        cluster.until_complete()
+    });
+}
+
+#[test]
+fn the_worker_of_an_upgraded_cluster_keeps_its_secrets_until_the_upgrade_is_finished() {
+    scenario("upgraded-worker", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        let (own_file, home) = (install_file(&cluster)?, cluster.operator.dir().to_owned());
+        let (released, config) = (home.join("released.yaml"), home.join("config.yaml"));
+        fs::copy(own_file, &released)?;
+        cluster.node_mut("cp-1").version = DaemonVersion::Previous;
+        cluster.start_with("cp-1", &released, &[])?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+        cluster.until_complete()?;
+        fs::write(&config, CONFIG)?;
+        cluster.run(&format!("config apply -f {} --wait", config.display()))?.success()?;
+        // The previous release sends every setting, and the search finds them.
+        ensure!(has_in_memory(&cluster, "worker-1", "not-for-workers")?);
+
+        cluster.stop("cp-1")?;
+        cluster.node_mut("cp-1").version = DaemonVersion::Current;
+        cluster.start_with("cp-1", &released, &[])?;
+        cluster.until_complete()?;
+        ensure!(!files_with_secrets(&cluster)?.is_empty(), "they went before the finish");
+        eventually("the finish", || cluster.run("upgrade finish --yes")?.success())?;
+        eventually("the secrets to go", || {
+            let left = files_with_secrets(&cluster)?;
+            ensure!(left.is_empty(), "{left}");
+            Ok(())
+        })
+    });
+}
