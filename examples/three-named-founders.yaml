@@ -1,5 +1,4 @@
 # Three founders, named.
-# Use this when 2 x expect or more control-plane machines may hold the token before the birth.
 # Only the named machines found the cluster; others wait and join.
 
 machine:

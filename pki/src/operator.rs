@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use muster_types::{OperatorKey, P256Point, PublicKey};
+use rcgen::SigningKey as _;
+use ring::signature::{ECDSA_P256_SHA256_ASN1, ED25519, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
@@ -55,6 +57,13 @@ impl OperatorIdentity {
         operator_key(&self.0.public()).expect("the key was parsed when it was created")
     }
 
+    /// Signs a message that begins with a label of its purpose.
+    pub fn sign(&self, message: &[u8]) -> OperatorSignature {
+        let signature = self.0.signer().sign(message);
+        let signature = signature.expect("getrandom does not fail on a kernel that has booted");
+        OperatorSignature { key: self.0.public().bytes, signature }
+    }
+
     /// A self-signed certificate of this key, ready for TLS. It proves possession of the key and nothing
     /// else.
     pub fn self_signed(&self, now: SystemTime) -> Arc<CertifiedKey> {
@@ -64,6 +73,25 @@ impl OperatorIdentity {
     /// The certificate of [`Self::self_signed`] as a PEM block, for clients in other languages.
     pub fn certificate_pem(&self, now: SystemTime) -> String {
         certificate_pem(&self.self_signed(now).cert[0])
+    }
+}
+
+/// A signature with its whole public key. An [`OperatorKey`] has only the compressed point, which ring does not read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OperatorSignature {
+    pub key: Vec<u8>,
+    pub signature: Vec<u8>,
+}
+
+impl OperatorSignature {
+    /// Returns the operator who has signed this message; `None` if the signature is invalid.
+    pub fn signer(&self, message: &[u8]) -> Option<OperatorKey> {
+        let (algorithm, verification): (_, &dyn VerificationAlgorithm) = match self.key.len() {
+            32 => (KeyAlgorithm::Ed25519, &ED25519),
+            _ => (KeyAlgorithm::P256, &ECDSA_P256_SHA256_ASN1),
+        };
+        UnparsedPublicKey::new(verification, &self.key).verify(message, &self.signature).ok()?;
+        operator_key(&RawPublicKey { algorithm, bytes: self.key.clone() })
     }
 }
 
@@ -104,6 +132,8 @@ mod tests {
             let certified = operator.self_signed(now());
             certified.keys_match().unwrap();
             assert_eq!(operator_key_of(&certified.cert[0]), Ok(operator.public_key()));
+            assert_eq!(operator.sign(b"one").signer(b"one"), Some(operator.public_key()));
+            assert_eq!(operator.sign(b"one").signer(b"other"), None);
         }
     }
 

@@ -136,6 +136,8 @@ pub struct LabCluster {
     /// Operator's machine.
     pub operator: LabHost,
     pub config: PathBuf,
+    /// The operator admits each machine that waits for it, before any other command.
+    pub admits: bool,
     discovery: DiscoveryMethod,
     name: &'static str,
     dns: Option<TestDnsServer>,
@@ -170,6 +172,7 @@ impl LabCluster {
             nodes,
             operator,
             config,
+            admits: true,
             discovery: plan.discovery,
             name: "lab",
             dns,
@@ -250,6 +253,31 @@ impl LabCluster {
         self.write_config(&self.config, &document)
     }
 
+    /// Takes the bootstrap window out of a file, as the last release does not know it.
+    fn remove_window(&self, path: &std::path::Path) -> Result<()> {
+        let mut document: Value = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
+        let cluster = document["cluster"].as_object_mut().context("no section cluster")?;
+        if cluster.remove("bootstrapWindow").is_none() {
+            return Ok(());
+        }
+        // Another node may be reading the file.
+        let new = path.with_extension("new");
+        self.write_config(&new, &document)?;
+        Ok(std::fs::rename(new, path)?)
+    }
+
+    /// Admits the machines whose logs say that they wait for an admin. The caller's next attempt repeats a failure.
+    fn admit_waiting(&self) {
+        for (name, node) in self.nodes.iter().filter(|_| self.admits) {
+            let is_member = node.host.dir().join("state/membership.json").exists();
+            let Some(process) = node.process.as_ref().filter(|_| !is_member) else { continue };
+            let log = std::fs::read_to_string(process.log()).unwrap_or_default();
+            if log.contains("musterctl node admit") {
+                self.ctl_bare(&self.with_endpoints(&["node", "admit", name, "--no-wait"])).ok();
+            }
+        }
+    }
+
     pub fn node(&self, name: &str) -> &ClusterNode {
         self.nodes.get(name).unwrap_or_else(|| panic!("the plan has no {name}"))
     }
@@ -264,6 +292,7 @@ impl LabCluster {
 
     /// Returns the cluster ids on each node's disk, whether it runs or not.
     pub fn cluster_ids_on_disk(&self) -> Result<BTreeMap<String, BTreeSet<ClusterId>>> {
+        self.admit_waiting();
         let read = |(name, node): (&String, &ClusterNode)| {
             let found = cluster_id_on_disk::read(&node.host.dir().join("state"));
             Ok((name.clone(), found.with_context(|| format!("the disk of {name}"))?))
@@ -285,6 +314,9 @@ impl LabCluster {
         more: &[&str],
     ) -> Result<()> {
         let node = self.node(name);
+        if node.version == DaemonVersion::Previous {
+            self.remove_window(config)?;
+        }
         let plain = |program: PathBuf| match &self.machines {
             Some(machines) => machines.command(&node.host, program),
             None => node.host.command(program),
@@ -377,28 +409,27 @@ impl LabCluster {
 
     /// Runs `musterctl` on the operator's machine with every control-plane address.
     pub fn ctl(&self, args: &[&str]) -> Result<CommandOutput> {
-        let endpoints: Vec<_> = self
-            .nodes
-            .iter()
-            .filter(|(name, _)| name.starts_with("cp-"))
-            .map(|(_, node)| node.host.ip().to_string())
-            .collect();
-        let mut all: Vec<&str> = args.to_vec();
-        for endpoint in &endpoints {
-            all.extend(["--endpoint", endpoint]);
-        }
-        self.ctl_bare(&all)
+        self.admit_waiting();
+        self.ctl_bare(&self.with_endpoints(args))
+    }
+
+    fn with_endpoints(&self, args: &[&str]) -> Vec<String> {
+        let nodes = self.nodes.iter().filter(|(name, _)| name.starts_with("cp-"));
+        let endpoints =
+            nodes.flat_map(|(_, node)| ["--endpoint".to_owned(), node.host.ip().to_string()]);
+        args.iter().map(ToString::to_string).chain(endpoints).collect()
     }
 
     /// Runs `musterctl` with this node as its only endpoint.
     pub fn ctl_at(&self, name: &str, args: &[&str]) -> Result<CommandOutput> {
+        self.admit_waiting();
         let endpoint = self.node(name).host.ip().to_string();
         let mut all: Vec<&str> = args.to_vec();
         all.extend(["--endpoint", &endpoint]);
         self.ctl_bare(&all)
     }
 
-    fn ctl_bare(&self, args: &[&str]) -> Result<CommandOutput> {
+    fn ctl_bare(&self, args: &[impl AsRef<std::ffi::OsStr>]) -> Result<CommandOutput> {
         let mut command = self.operator.client(binary("musterctl")?);
         command.args(args).env("MUSTER_CONFIG", self.operator.dir().join("contexts"));
         command.env("HOME", self.operator.dir());

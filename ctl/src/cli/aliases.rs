@@ -99,9 +99,6 @@ fn equivalent<'a>(
         ["config", "contexts" | "get-contexts"] => (2, vec!["context", "list"]),
         ["config", "context" | "use-context", ..] => (2, vec!["context", "use"]),
         ["support", ..] => (1, vec!["debug", "bundle"]),
-        ["bootstrap", ..] => {
-            return Err("nodes found their cluster by themselves\ntry: musterctl status --watch");
-        }
         ["gen", ..] => {
             return Err("one command writes all files of a new cluster\ntry: musterctl init NAME");
         }

@@ -1,13 +1,16 @@
 //! `init`: writes the files of a new cluster.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use muster_config::{ConfigDocument, ConfigError, ConfigTemplate, OperatorConfig, SecretText};
 use muster_pki::encryption_key::EncryptionKey;
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
-use muster_types::{NodeName, OperatorRole};
+use muster_transport::hello::permit::BootstrapPermit;
+use muster_types::{NodeName, OperatorRole, UnixMillis};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -16,6 +19,7 @@ use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::os::add_encryption;
 use super::parse;
 use super::release_keys::{NewReleaseKeys, ReleaseKeyChoice, ReleaseKeysError};
+use crate::clock;
 use crate::context::{
     ContextError, ContextFile, ContextStore, RECOVERY_KEY, RELEASE_KEY, new_files,
 };
@@ -23,6 +27,9 @@ use crate::files::{self, FileError};
 use crate::output::{Printer, Render, print_notice};
 
 pub(crate) const NODE_FILE: &str = "node.yaml";
+
+/// Default time in which machines found a cluster by themselves.
+const BOOTSTRAP_WINDOW: Duration = Duration::from_hours(24);
 
 /// Names and texts of files.
 pub(crate) type GeneratedFiles = Vec<(&'static str, Zeroizing<String>)>;
@@ -51,10 +58,13 @@ pub(crate) struct Init {
 /// Options of the commands that write the files of a new cluster.
 #[derive(Debug, Args)]
 pub(crate) struct InitOptions {
-    /// Host name of a control-plane node that founds the cluster; repeat it for each. Needed only if
-    /// twice as many control-plane machines start before the cluster exists
+    /// Host name of a control-plane node that founds the cluster; repeat it for each
     #[arg(long = "founder", value_name = "NAME", value_parser = parse::node_name)]
     founders: Vec<NodeName>,
+    /// Time from now in which the machines found the cluster by themselves, or 0. Later they wait for the first
+    /// contact of musterctl [default: 24h; 0 for twice as many addresses as founders]
+    #[arg(long, value_name = "DURATION", value_parser = window_length)]
+    bootstrap_window: Option<Duration>,
     /// Output directory [default: a new directory NAME]
     #[arg(long, value_name = "DIR", value_parser = parse::path)]
     out: Option<PathBuf>,
@@ -78,6 +88,19 @@ pub(crate) struct InitOptions {
     /// Do not add the cluster to this user's contexts
     #[arg(long)]
     no_context: bool,
+}
+
+fn window_length(text: &str) -> Result<Duration, String> {
+    if ["0", "0s", "0h", "off", "none"].contains(&text) {
+        Ok(Duration::ZERO)
+    } else {
+        parse::duration(text)
+    }
+}
+
+fn window_from_now(length: Duration) -> Option<Range<UnixMillis>> {
+    let now = UnixMillis::from(clock::now());
+    (!length.is_zero()).then(|| now..now.saturating_add(length))
 }
 
 /// Error of `init`. None of the cluster's files exists in that case.
@@ -144,6 +167,7 @@ impl NewCluster {
             cluster_name: cluster_name.to_owned(),
             expect,
             founders: Vec::new(),
+            bootstrap_window: window_from_now(BOOTSTRAP_WINDOW),
             token: SecretText::new(token.expose().to_string()),
             operators: vec![first],
             mdns: true,
@@ -162,12 +186,13 @@ impl NewCluster {
         ConfigDocument::parse(&text, &check).map(|_| text)
     }
 
-    /// Returns the files of a context in `directory`.
+    /// Returns the files of a context in `directory`. At most one of a cluster has `bootstrap`.
     pub(crate) fn context(
         &self,
         directory: &Path,
         endpoints: &[String],
         local: Option<PathBuf>,
+        bootstrap: Option<BootstrapPermit>,
     ) -> Result<Vec<(PathBuf, Zeroizing<String>)>, ContextError> {
         let description = ContextFile {
             format: crate::context::FORMAT,
@@ -177,6 +202,7 @@ impl NewCluster {
             learned: Vec::new(),
             cluster_id: None,
             local,
+            bootstrap,
             release_keys: self.release_keys.trusted.clone(),
             unknown: std::collections::BTreeMap::new(),
         };
@@ -212,6 +238,22 @@ impl Init {
 }
 
 impl InitOptions {
+    /// Generates the cluster of these options. `machines` is the number of addresses that were given.
+    fn plan(&self, name: &str, expect: u8, machines: usize) -> Result<NewCluster, InitError> {
+        let release_keys = NewReleaseKeys::choose(&self.release_keys)?;
+        let mut plan = NewCluster::trusting(name, expect, &self.operator, release_keys);
+        plan.template.mdns = !self.no_mdns;
+        let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
+        plan.template.kubernetes = self.kubernetes.clone().map(|binaries| (binaries, key()));
+        // That many machines could found a cluster on each side of a partition.
+        let is_large = self.founders.is_empty() && machines >= 2 * usize::from(expect);
+        let default = if is_large { Duration::ZERO } else { BOOTSTRAP_WINDOW };
+        plan.template.bootstrap_window = window_from_now(self.bootstrap_window.unwrap_or(default));
+        plan.template.founders.clone_from(&self.founders);
+        plan.template.static_peers.clone_from(&self.fixed);
+        Ok(plan)
+    }
+
     /// Writes the context of a new cluster, and the files that `documents` returns by their names.
     pub(crate) fn write(
         self,
@@ -220,8 +262,7 @@ impl InitOptions {
         endpoints: &[String],
         documents: impl FnOnce(&NewCluster) -> Result<GeneratedFiles, ConfigError>,
     ) -> Result<InitView, InitError> {
-        let Self { founders, out, operator, fixed, .. } = self;
-        let (no_mdns, no_context) = (self.no_mdns, self.no_context);
+        let Self { ref out, ref fixed, no_mdns, no_context, .. } = self;
         let name = name.as_str();
         // They are addresses of nodes, so operators find the cluster there too.
         let mut endpoints = endpoints.to_vec();
@@ -233,26 +274,30 @@ impl InitOptions {
                 .collect::<Vec<_>>(),
         );
         let endpoints = endpoints.as_slice();
-        let directory = out.unwrap_or_else(|| PathBuf::from(name));
-        let release_keys = NewReleaseKeys::choose(&self.release_keys)?;
-        let mut plan = NewCluster::trusting(name, control_planes, &operator, release_keys);
-        plan.template.mdns = !no_mdns;
-        let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
-        plan.template.kubernetes = self.kubernetes.map(|binaries| (binaries, key()));
-        let is_named = !founders.is_empty();
-        plan.template.founders = founders;
-        plan.template.static_peers = fixed;
+        let directory = out.clone().unwrap_or_else(|| PathBuf::from(name));
+        let plan = self.plan(name, control_planes, endpoints.len())?;
         let config = directory.join(NODE_FILE);
         let mut all: Vec<_> = documents(&plan)
             .map_err(InitError::Config)?
             .into_iter()
             .map(|(name, text)| (directory.join(name), text))
             .collect();
-        all.extend(plan.context(&directory, endpoints, None)?);
+        // Otherwise the directory is a backup, which never learns that the cluster exists.
+        all.extend(plan.context(
+            &directory,
+            endpoints,
+            None,
+            no_context.then(BootstrapPermit::default),
+        )?);
         let mut added = None;
         if !no_context {
             let context = store.unused_directory(name)?;
-            all.extend(plan.context(&context, endpoints, None)?);
+            all.extend(plan.context(
+                &context,
+                endpoints,
+                None,
+                Some(BootstrapPermit::default()),
+            )?);
             added = Some(context);
         }
         // An existing file is reported before anything is created.
@@ -278,7 +323,10 @@ impl InitOptions {
         Ok(InitView {
             cluster_name: name.to_owned(),
             control_planes,
-            limit: (!is_named).then_some(2 * control_planes),
+            bootstrap_window_end: plan
+                .template
+                .bootstrap_window
+                .map(|window| window.end.to_rfc3339()),
             config,
             context: added.as_ref().map(|_| name.to_owned()),
             files: all.into_iter().map(|(path, _)| path).collect(),
@@ -295,9 +343,8 @@ impl InitOptions {
 pub(crate) struct InitView {
     cluster_name: String,
     control_planes: u8,
-    /// Fewer control-plane machines may start before the cluster exists. None if its founders are named.
-    #[serde(skip)]
-    limit: Option<u8>,
+    /// None if the machines never found the cluster by themselves.
+    bootstrap_window_end: Option<String>,
     pub(crate) directory: PathBuf,
     config: PathBuf,
     /// Name of the context. None if it was not added to the user's contexts.
@@ -343,18 +390,21 @@ impl Render for InitView {
         } else {
             ""
         };
-        let limit = self.limit.map_or_else(String::new, |limit| {
-            format!(
-                "; fewer than {limit} control\n     planes until the cluster exists, later any number"
-            )
-        });
+        let window = match &self.bootstrap_window_end {
+            Some(end) => format!(
+                "Until {end} the machines found the cluster by themselves. Later
+they wait"
+            ),
+            None => "The machines wait".to_owned(),
+        };
         format!(
             "Wrote the cluster {} to {directory}: node.yaml holds the token, keep the .key files \
              private.\n\nNext:\n  1. copy {config}, unchanged, to every machine ({nodes}, and \
-             workers,\n     whose names begin with worker-)\n  2. on each, `musterd install --config node.yaml`, in any order{limit}{reach}\n  \
+             workers,\n     whose names begin with worker-)\n  2. on each, `musterd install --config node.yaml`, in any order{reach}\n  \
              {}. musterctl health --wait{kubernetes}\n\n\
              With Muster OS, instead of steps 1 and 2: `musterctl os image --config {config} -o FILE.iso`,\n\
-             and boot the machines from it.",
+             and boot the machines from it.\n\n\
+             {window} until the first contact of musterctl permits the bootstrap.",
             self.cluster_name,
             if reach.is_empty() { 3 } else { 4 },
         )
@@ -372,6 +422,7 @@ mod tests {
             encrypt: false,
             options: InitOptions {
                 founders: Vec::new(),
+                bootstrap_window: None,
                 out: Some(out),
                 operator: "admin".to_owned(),
                 fixed: Vec::new(),
@@ -414,7 +465,47 @@ mod tests {
     }
 
     #[test]
-    fn the_founders_are_named_or_the_rule_is_explained() {
+    fn the_window_lasts_a_day_unless_the_machines_could_found_two_clusters() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        let hours = |name: &str, machines: u8, length: Option<&str>| {
+            let mut init = init(name, dir.path().join(name));
+            init.options.fixed = (1..=machines).map(|n| format!("192.0.2.{n}")).collect();
+            init.options.bootstrap_window = length.map(|text| window_length(text).unwrap());
+            let text = std::fs::read_to_string(init.write(&store, &[]).unwrap().config).unwrap();
+            let config = ConfigDocument::parse(&text, &|_| Ok(())).unwrap();
+            let window =
+                config.effective(&"cp-1".parse().unwrap()).unwrap().cluster.bootstrap_window?;
+            Some(window.end.abs_diff(window.start).as_secs() / 3600)
+        };
+        assert_eq!(hours("five", 5, None), Some(24));
+        assert_eq!(hours("six", 6, None), None);
+        assert_eq!(hours("chosen", 6, Some("3d")), Some(72));
+        assert_eq!(hours("never", 3, Some("0")), None);
+    }
+
+    #[test]
+    fn exactly_one_context_of_a_cluster_may_permit_its_bootstrap() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        for (name, no_context) in [("added", false), ("apart", true)] {
+            let mut init = init(name, dir.path().join(name));
+            init.options.no_context = no_context;
+            let path = init.write(&store, &[]).unwrap().directory.display().to_string();
+            let may = |context: &str| {
+                store.open(Some(context)).is_ok_and(|one| one.description.bootstrap.is_some())
+            };
+            assert_eq!((may(name), may(&path)), (!no_context, no_context));
+            let copies = ["first", "second"].map(|copy| format!("{name}-{copy}"));
+            for copy in &copies {
+                store.add(&store.open(Some(&path)).unwrap(), copy, &[], None).unwrap();
+            }
+            assert_eq!([may(&path), may(&copies[0]), may(&copies[1])], [false, no_context, false]);
+        }
+    }
+
+    #[test]
+    fn the_founders_are_named() {
         let dir = tempfile::tempdir().unwrap();
         let store = ContextStore::at(&dir.path().join("config"));
         let write = |name: &str, founders: &[&str]| {
@@ -422,11 +513,8 @@ mod tests {
             init.options.founders = founders.iter().map(|name| name.parse().unwrap()).collect();
             init.write(&store, &[])
         };
-        let rule = "fewer than 6 control";
-        assert!(write("rule", &[]).unwrap().prose().contains(rule));
         let founders = ["cp-1", "cp-2", "cp-3"];
         let named = write("named", &founders).unwrap();
-        assert!(!named.prose().contains(rule));
         let text = std::fs::read_to_string(named.config).unwrap();
         let config = ConfigDocument::parse(&text, &|_| Ok(())).unwrap();
         let config = config.effective(&"cp-1".parse().unwrap()).unwrap();

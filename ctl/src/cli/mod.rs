@@ -1,11 +1,13 @@
 //! Command line: the list of commands, one file per command, failures and exit codes. Commands do not
 //! know the arguments of the program, only their own.
 
+mod admit;
 mod aliases;
 mod answers;
 mod apply_config;
 mod args;
 mod audit;
+mod bootstrap;
 mod candidates;
 mod cluster;
 mod completion;
@@ -65,6 +67,7 @@ pub(crate) use self::aliases::translate;
 use self::apply_config::ApplyConfig;
 use self::args::Global;
 use self::audit::Audit;
+use self::bootstrap::Bootstrap;
 use self::cluster::ClusterCommand;
 use self::completion::Completion;
 use self::components::ComponentsCommand;
@@ -144,6 +147,7 @@ fn with_examples(command: clap::Command) -> clap::Command {
 #[derive(Debug, Subcommand)]
 enum Command {
     Init(Init),
+    Bootstrap(Bootstrap),
     #[command(visible_alias = "nodes")]
     Members(Members),
     Status(Status),
@@ -246,6 +250,7 @@ impl Command {
         matches!(
             self,
             Self::Health(_)
+                | Self::Bootstrap(_)
                 | Self::Kubeconfig(_)
                 | Self::RotateCa(_)
                 | Self::Etcd(EtcdCommand::Members(_) | EtcdCommand::RemoveMember(_))
@@ -279,6 +284,7 @@ impl Command {
             Self::Upgrade(upgrade) => upgrade.takes_node(),
             Self::Os(os) => os.takes_node(),
             Self::Init(_)
+            | Self::Bootstrap(_)
             | Self::Members(_)
             | Self::Health(_)
             | Self::Kubeconfig(_)
@@ -384,6 +390,7 @@ async fn execute(
 ) -> Result<(), CommandFailure> {
     match command {
         Command::Init(init) => init.run(&ContextStore::of_user()?, &global.endpoints, out),
+        Command::Bootstrap(bootstrap) => bootstrap.run(&mut api()?, global.timeout, out).await,
         Command::Members(members) => members.run(&mut api()?, out).await,
         Command::Status(status) => status.run(&mut api()?, out).await,
         Command::Health(health) => health.run(&mut api()?, global.timeout, out).await,

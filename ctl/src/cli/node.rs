@@ -9,6 +9,7 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
+use super::admit::Admit;
 use super::confirm::{ConfirmError, confirm};
 use super::describe::Describe;
 use super::failure::CommandFailure;
@@ -20,13 +21,14 @@ use super::{candidates, parse};
 use crate::client::{ApiClient, CallIdempotency};
 use crate::output::{Printer, Render, non_empty, print_notice, table};
 
-/// List, show and remove members
+/// List, show, admit and remove members
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// The same as `members`
     List(Members),
     /// The same as `describe`
     Show(Describe),
+    Admit(Admit),
     Remove(Remove),
     Destroyed(Destroyed),
     CanGo(CanGo),
@@ -67,6 +69,7 @@ impl NodeCommand {
         match self {
             Self::List(members) => members.run(api, out).await,
             Self::Show(describe) => describe.run(api, out).await,
+            Self::Admit(admit) => admit.run(api, out).await,
             Self::Remove(remove) => remove.run(api, out).await,
             Self::Destroyed(destroyed) => destroyed.run(api, out).await,
             Self::CanGo(can_go) => can_go.run(api, out).await,

@@ -8,6 +8,7 @@ use muster_types::text::sanitize;
 use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 
+use super::admit::{ApplicantView, applicant_table};
 use super::answers::show_answers;
 use super::audit::EntryView;
 use super::conditions::ConditionView;
@@ -55,6 +56,7 @@ async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandF
         Ok((cluster, answered, reply)) => show_answers(answered, out, |nodes| StatusView {
             paused_rollout: Some(reply.paused_rollout).filter(|id| *id != 0),
             conditions: reply.conditions.into_iter().map(ConditionView::from).collect(),
+            applicants: reply.applicants.into_iter().map(ApplicantView::from).collect(),
             ..StatusView::of(cluster, nodes, reply.refused)
         }),
         Err(CallError::NoCluster { nodes, attempts }) => {
@@ -88,6 +90,8 @@ struct StatusView {
     cluster_id: Option<String>,
     nodes: Vec<NodeView>,
     refused: Vec<EntryView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    applicants: Vec<ApplicantView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     paused_rollout: Option<u64>,
     /// Empty from an older node, with `--node`, and without a cluster.
@@ -384,6 +388,9 @@ impl Render for StatusView {
             self.nodes.iter().flat_map(NodeView::last_lines).take(MAX_LAST_LINES).collect();
         if !lines.is_empty() {
             nodes = [nodes, table(["NODE", "UNIT", "LAST LINES"], lines)].join("\n\n");
+        }
+        if !self.applicants.is_empty() {
+            nodes = [nodes, applicant_table(&self.applicants)].join("\n\n");
         }
         if self.refused.is_empty() {
             return nodes;

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use muster_pki::token::Token;
 use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
+use super::bootstrap::FirstContact;
 use super::classify::{NextStep, classify, is_outcome_unknown};
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
 use super::selector::NodeArgument;
@@ -92,6 +94,20 @@ impl ApiClient {
 
     pub(crate) fn context(&self) -> &ClusterContext {
         &self.context
+    }
+
+    pub(crate) fn context_mut(&mut self) -> &mut ClusterContext {
+        &mut self.context
+    }
+
+    /// Looks for the cluster of this token, and permits its bootstrap if the context may. Pins nothing.
+    pub(crate) async fn first_contact(
+        &mut self,
+        token: &Token,
+        deadline: Instant,
+    ) -> Result<FirstContact, CallError> {
+        let endpoints = self.endpoints_to_try();
+        Box::pin(bootstrap::first_contact(&mut self.context, token, &endpoints, deadline)).await
     }
 
     /// Calls only this endpoint from now on.
@@ -309,9 +325,11 @@ impl ApiClient {
         // First, so that a key that cannot be used is reported before anything is sent.
         let identity = self.context.identity()?;
         if self.context.anchor()?.is_none() {
-            let endpoints = self.endpoints_to_try();
-            let anchor = bootstrap::learn_anchor(&self.context, &endpoints, deadline).await?;
-            self.context.pin(&anchor)?;
+            let token = self.context.token()?.ok_or(CallError::NoToken)?;
+            match self.first_contact(&token, deadline).await? {
+                FirstContact::Cluster(anchor) => self.context.pin(&anchor)?,
+                FirstContact::Pending(survey) => return Err(survey.into()),
+            }
         }
         let Some(anchor) = self.context.anchor()? else { return Err(CallError::NoEndpoint) };
         let mut opened = first_success(endpoints, attempts, deadline, async |endpoint| {

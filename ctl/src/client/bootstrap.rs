@@ -1,13 +1,15 @@
 //! First contact with a cluster over QUIC. Both sides prove that they hold the token, then the node
-//! sends the cluster's trust anchor.
+//! sends the cluster's trust anchor. If there is no cluster, the context may permit its bootstrap.
 
+use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use muster_messages::hello::{AnchorReply, AnchorRequest, NodeRole};
+use muster_messages::hello::candidate::State;
+use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole};
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
@@ -15,13 +17,17 @@ use muster_transport::endpoint::{ClusterTrust, Endpoint, EndpointOptions};
 use muster_transport::hello::ProveError;
 use muster_types::ClusterId;
 use muster_types::error::chain;
+use muster_types::text::sanitize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::endpoint::resolve;
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt, UnformedNode};
+use super::permit::{self, PermitObstacle};
 use super::stagger::first_success;
+use crate::clock;
 use crate::context::{ClusterContext, TrustAnchor};
+use crate::output::print_notice;
 
 /// Timeout of the whole exchange with one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -35,62 +41,150 @@ const NO_ANSWER: &str = "no answer over QUIC (UDP, which only the first contact 
 /// Result of the exchange with one node.
 enum BootstrapReply {
     Cluster(TrustAnchor),
-    NotFormed(UnformedNode),
+    /// A node of a cluster that cannot send its anchor yet.
+    Member(UnformedNode),
+    Candidate(UnformedNode, Option<FoundingOffer>),
 }
 
-/// Asks all nodes concurrently. Returns the trust anchor of the first that belongs to a cluster.
-pub(super) async fn learn_anchor(
-    context: &ClusterContext,
+/// Result of the exchange with all nodes.
+pub(crate) enum FirstContact {
+    Cluster(TrustAnchor),
+    Pending(Survey),
+}
+
+/// The answers of nodes of which none has sent a trust anchor.
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub(crate) nodes: Vec<UnformedNode>,
+    attempts: Vec<FailedAttempt>,
+    offers: Vec<FoundingOffer>,
+    /// A node has proved that the token's cluster exists.
+    pub(crate) has_cluster: bool,
+    pub(crate) obstacle: Option<PermitObstacle>,
+}
+
+impl From<Survey> for CallError {
+    fn from(Survey { nodes, attempts, .. }: Survey) -> Self {
+        if !nodes.is_empty() {
+            return Self::NoCluster { nodes, attempts };
+        }
+        // Matters only for peers of another cluster, and no cluster is pinned yet.
+        let given = false;
+        Self::unreachable("contact the cluster", CallIdempotency::Idempotent, attempts, given)
+    }
+}
+
+/// Looks for the token's cluster. If there is none and the machines need a permit, names founders and tells them.
+pub(super) async fn first_contact(
+    context: &mut ClusterContext,
+    token: &Token,
     endpoints: &[String],
     deadline: Instant,
-) -> Result<TrustAnchor, CallError> {
-    let token = context.token()?.ok_or(CallError::NoToken)?;
+) -> Result<FirstContact, CallError> {
+    let mut survey = match ask_all(context, token, endpoints, deadline).await? {
+        FirstContact::Pending(survey) => survey,
+        cluster @ FirstContact::Cluster(_) => return Ok(cluster),
+    };
+    let mut permit = context.description.bootstrap.clone();
+    if survey.has_cluster {
+        if permit.is_some_and(|permit| !permit.is_rebuild && permit.founders.is_empty()) {
+            context.update(|description| description.bootstrap = None)?;
+        }
+        return Ok(FirstContact::Pending(survey));
+    }
+    let now = clock::now().into();
+    let mut added = permit::extend(permit.as_mut(), &survey.offers, now);
+    if permit != context.description.bootstrap {
+        // Decided again under the lock, and on disk before any machine learns of it.
+        context.update(|description| {
+            added = permit::extend(description.bootstrap.as_mut(), &survey.offers, now);
+        })?;
+    }
+    match added {
+        Ok(names) if !names.is_empty() => {
+            print_notice(&sanitize(&format!(
+                "permitted {} to found the cluster",
+                names.join(", ")
+            )));
+            ask_all(context, token, endpoints, deadline).await
+        }
+        other => {
+            survey.obstacle = other.err();
+            Ok(FirstContact::Pending(survey))
+        }
+    }
+}
+
+/// Asks all nodes concurrently, and sends them the context's permit. Ends at the first trust anchor.
+async fn ask_all(
+    context: &ClusterContext,
+    token: &Token,
+    endpoints: &[String],
+    deadline: Instant,
+) -> Result<FirstContact, CallError> {
+    let permit = match &context.description.bootstrap {
+        Some(permit) if !permit.founders.is_empty() => {
+            Some(permit.sign(token.id().as_str(), &context.identity()?))
+        }
+        _ => None,
+    };
     // Any key will do: the token is proved, not the operator's key.
     let identity = Arc::new(IdentityKey::generate());
+    let query =
+        Query { identity, token, request: AnchorRequest { permit }, has_cluster: Cell::new(false) };
     let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
-    let query = async |endpoint: String| {
-        let outcome =
-            timeout_at(deadline, query_node(&endpoint, &identity, &token, deadline)).await;
+    let ask = async |endpoint: String| {
+        let outcome = timeout_at(deadline, query_node(&endpoint, &query, deadline)).await;
         let outcome =
             outcome.unwrap_or_else(|_| Err((AttemptFailureKind::NoAnswer, NO_ANSWER.to_owned())));
         outcome.map_err(|(failure, why)| FailedAttempt { endpoint, why, failure })
     };
-    let mut queries: FuturesUnordered<_> = endpoints.iter().cloned().map(&query).collect();
-    let (mut waiting, mut attempts): (Vec<UnformedNode>, Vec<FailedAttempt>) =
-        (Vec::new(), Vec::new());
+    let mut queries: FuturesUnordered<_> = endpoints.iter().cloned().map(&ask).collect();
+    let mut survey = Survey::default();
     // Every query ends by the deadline. Once a node has answered, the others get less time.
     let mut collect_until = deadline + STRAGGLER_TIMEOUT;
     while let Ok(Some(outcome)) = timeout_at(collect_until, queries.next()).await {
         match outcome {
-            Ok(BootstrapReply::Cluster(anchor)) => return Ok(anchor),
-            Ok(BootstrapReply::NotFormed(node)) => {
-                waiting.push(node);
-                collect_until = collect_until.min(Instant::now() + STRAGGLER_TIMEOUT);
+            Ok(BootstrapReply::Cluster(anchor)) => return Ok(FirstContact::Cluster(anchor)),
+            Ok(BootstrapReply::Member(node)) => {
+                query.has_cluster.set(true);
+                survey.nodes.push(node);
             }
-            Err(attempt) => attempts.push(attempt),
+            Ok(BootstrapReply::Candidate(node, offer)) => {
+                survey.offers.extend(offer);
+                survey.nodes.push(node);
+            }
+            Err(attempt) => survey.attempts.push(attempt),
+        }
+        if !survey.nodes.is_empty() {
+            collect_until = collect_until.min(Instant::now() + STRAGGLER_TIMEOUT);
         }
     }
     for endpoint in endpoints {
-        let answered = waiting.iter().any(|node| node.endpoint == *endpoint)
-            || attempts.iter().any(|attempt| attempt.endpoint == *endpoint);
+        let answered = survey.nodes.iter().any(|node| node.endpoint == *endpoint)
+            || survey.attempts.iter().any(|attempt| attempt.endpoint == *endpoint);
         if !answered {
             let (endpoint, why) = (endpoint.clone(), NO_ANSWER.to_owned());
-            attempts.push(FailedAttempt { endpoint, why, failure: AttemptFailureKind::NoAnswer });
+            survey.attempts.push(FailedAttempt {
+                endpoint,
+                why,
+                failure: AttemptFailureKind::NoAnswer,
+            });
         }
     }
-    if waiting.is_empty() {
-        // Matters only for peers of another cluster, and no cluster is pinned yet.
-        let given = false;
-        return Err(CallError::unreachable(
-            "contact the cluster",
-            CallIdempotency::Idempotent,
-            attempts,
-            given,
-        ));
-    }
-    waiting.sort_by(|a, b| a.name.cmp(&b.name));
-    attempts.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
-    Err(CallError::NoCluster { nodes: waiting, attempts })
+    survey.has_cluster = query.has_cluster.get();
+    survey.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    survey.attempts.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
+    Ok(FirstContact::Pending(survey))
+}
+
+/// The question to every node.
+struct Query<'a> {
+    identity: Arc<IdentityKey>,
+    token: &'a Token,
+    request: AnchorRequest,
+    /// Set by a node that proves that the token's cluster exists.
+    has_cluster: Cell<bool>,
 }
 
 /// Failure of the exchange at one address.
@@ -104,20 +198,12 @@ enum QueryError {
 /// redirect of a worker.
 async fn query_node(
     endpoint: &str,
-    identity: &Arc<IdentityKey>,
-    token: &Token,
+    query: &Query<'_>,
     deadline: Instant,
 ) -> Result<BootstrapReply, (AttemptFailureKind, String)> {
     let failed = |why: String| (AttemptFailureKind::NoAnswer, why);
     // A rejection is an answer. Only a node that does not answer is tried at its next address.
-    let query = async |address: &SocketAddr| match query_address(
-        endpoint,
-        *address,
-        Arc::clone(identity),
-        token,
-    )
-    .await
-    {
+    let query = async |address: &SocketAddr| match query_address(endpoint, *address, query).await {
         Err(QueryError::Failed(AttemptFailureKind::NoAnswer, why)) => Err(why),
         answer => Ok(answer),
     };
@@ -142,9 +228,9 @@ async fn query_node(
 async fn query_address(
     endpoint: &str,
     address: SocketAddr,
-    identity: Arc<IdentityKey>,
-    token: &Token,
+    query: &Query<'_>,
 ) -> Result<BootstrapReply, QueryError> {
+    let identity = Arc::clone(&query.identity);
     let failed = |why: String| QueryError::Failed(AttemptFailureKind::NoAnswer, why);
     let from: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -156,7 +242,14 @@ async fn query_address(
     // The listener is never run, so no connection is accepted.
     let (quic, _listener) = Endpoint::bind(bind).map_err(|e| failed(chain(&e)))?;
     let session = quic.dial_hello(address).await.map_err(|e| failed(chain(&e)))?;
-    session.prove(token).await.map_err(|error| match error {
+    let proved = session.prove(query.token).await;
+    if let Err(
+        ProveError::Redirected { .. } | ProveError::Refused { .. } | ProveError::Undecided { .. },
+    ) = proved
+    {
+        query.has_cluster.set(true);
+    }
+    proved.map_err(|error| match error {
         ProveError::Redirected { to, .. } => QueryError::Redirected(to),
         ProveError::Rejected { token, .. } | ProveError::Refused { token, .. } => QueryError::Failed(
             AttemptFailureKind::Rejected,
@@ -169,37 +262,32 @@ async fn query_address(
         ProveError::Impostor { .. } => QueryError::Failed(AttemptFailureKind::Rejected, chain(&error)),
         ProveError::Undecided { .. } | ProveError::Failed { .. } => failed(chain(&error)),
     })?;
-    let reply = session.client().anchor(AnchorRequest {}).await;
+    let reply = session.client().anchor(query.request.clone()).await;
     let reply = reply.map_err(|status| failed(status.message().to_owned()))?;
     parse_reply(endpoint, reply.into_inner()).map_err(failed)
 }
 
 fn parse_reply(endpoint: &str, reply: AnchorReply) -> Result<BootstrapReply, String> {
-    let AnchorReply { node, cluster_id, machine_authorities, .. } = reply;
+    let AnchorReply { node, cluster_id, machine_authorities, offer, .. } = reply;
     let node = node.ok_or("reply without a node")?;
-    if cluster_id.is_empty() {
-        return Ok(BootstrapReply::NotFormed(UnformedNode {
-            endpoint: endpoint.to_owned(),
-            name: node.name,
-            role: NodeRole::word_of(node.role),
-            version: node.version,
-            waiting_for: node.waiting_for,
-        }));
+    let is_member = node.state() == State::Member;
+    let mut node = UnformedNode {
+        endpoint: endpoint.to_owned(),
+        name: node.name,
+        role: NodeRole::word_of(node.role),
+        version: node.version,
+        waiting_for: node.waiting_for,
+    };
+    if cluster_id.is_empty() && !is_member {
+        return Ok(BootstrapReply::Candidate(node, offer));
+    }
+    if machine_authorities.is_empty() {
+        if node.waiting_for.is_empty() {
+            "the cluster's authorities to be created".clone_into(&mut node.waiting_for);
+        }
+        return Ok(BootstrapReply::Member(node));
     }
     let cluster_id = ClusterId::try_from(cluster_id.as_slice()).map_err(|e| e.to_string())?;
-    if machine_authorities.is_empty() {
-        // The cluster exists, but its authorities are not created yet.
-        return Ok(BootstrapReply::NotFormed(UnformedNode {
-            endpoint: endpoint.to_owned(),
-            name: node.name,
-            role: NodeRole::word_of(node.role),
-            version: node.version,
-            waiting_for: match node.waiting_for.as_str() {
-                "" => "the cluster's authorities to be created".to_owned(),
-                said => said.to_owned(),
-            },
-        }));
-    }
     let authorities = TrustBundle::from_der(machine_authorities).map_err(|e| chain(&e))?;
     Ok(BootstrapReply::Cluster(TrustAnchor { cluster_id, authorities }))
 }

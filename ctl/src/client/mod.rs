@@ -9,6 +9,7 @@ mod classify;
 mod endpoint;
 mod error;
 mod nodes;
+pub(crate) mod permit;
 mod requests;
 mod selector;
 mod session;
@@ -16,6 +17,7 @@ mod stagger;
 mod trust;
 
 pub(crate) use self::api::{ApiClient, CALL_TIMEOUT};
+pub(crate) use self::bootstrap::FirstContact;
 pub(crate) use self::endpoint::parse as parse_endpoint;
 #[cfg(test)]
 pub(crate) use self::error::AttemptFailureKind;

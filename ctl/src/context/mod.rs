@@ -17,6 +17,7 @@ use muster_pki::bundle::{BundleError, TrustBundle};
 use muster_pki::operator::{OperatorIdentity, ReadOperatorError};
 use muster_pki::token::{Token, TokenError};
 use muster_release::MinisignKey;
+use muster_transport::hello::permit::BootstrapPermit;
 use muster_types::ClusterId;
 use muster_types::error::chain;
 use muster_types::format::{self, NewerFormat, RecordError};
@@ -35,6 +36,9 @@ pub(crate) const RELEASE_KEY: &str = "release.key";
 /// File beside a new `node.yaml` with the key that unlocks encrypted disks.
 pub(crate) const RECOVERY_KEY: &str = "recovery.key";
 const TOKEN: &str = "token";
+
+/// The founding token after the first contact, for `bootstrap --again`.
+const BOOTSTRAP_TOKEN: &str = "bootstrap-token";
 const AUTHORITIES: &str = "authorities.pem";
 
 /// Largest file of a context, in bytes.
@@ -138,6 +142,10 @@ pub(crate) struct ContextFile {
     /// Keys that `init` chose for signing releases. The first import makes the cluster trust them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) release_keys: Vec<MinisignKey>,
+    /// The machines that this context has permitted to found its cluster. Only the one context that may permit a
+    /// bootstrap has it, until it meets a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) bootstrap: Option<BootstrapPermit>,
     /// Fields of a later version, kept as they are.
     #[serde(flatten)]
     pub(crate) unknown: BTreeMap<String, serde_json::Value>,
@@ -148,7 +156,7 @@ pub(crate) const FORMAT: u32 = 1;
 
 /// The fields of a [`ContextFile`]. A new one must differ from these by more than two letters, or an
 /// older `musterctl` takes it for a typing error.
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
     "format",
     "clusterName",
     "operator",
@@ -157,6 +165,7 @@ const FIELDS: [&str; 8] = [
     "clusterId",
     "local",
     "releaseKeys",
+    "bootstrap",
 ];
 
 impl ContextFile {
@@ -229,7 +238,16 @@ impl ClusterContext {
 
     /// Reads the shared token. `None` once the trust anchor is pinned.
     pub(crate) fn token(&self) -> Result<Option<Token>, ContextError> {
-        let path = self.directory.join(TOKEN);
+        self.read_token(TOKEN)
+    }
+
+    /// Reads the token with which the cluster was founded, if this context has or had it.
+    pub(crate) fn founding_token(&self) -> Result<Option<Token>, ContextError> {
+        Ok(self.token()?.or(self.read_token(BOOTSTRAP_TOKEN)?))
+    }
+
+    fn read_token(&self, name: &str) -> Result<Option<Token>, ContextError> {
+        let path = self.directory.join(name);
         match read_secret(&path) {
             Err(ContextError::File(error)) if error.is_missing() => Ok(None),
             Err(error) => Err(error),
@@ -249,8 +267,8 @@ impl ClusterContext {
         Ok(Some(TrustAnchor { cluster_id, authorities }))
     }
 
-    /// Saves the trust anchor and the operator's certificate, and deletes the token, which is not needed
-    /// any more.
+    /// Saves the trust anchor and the operator's certificate, and deletes the token. Only the context that
+    /// could permit the bootstrap keeps a copy.
     pub(crate) fn pin(&mut self, anchor: &TrustAnchor) -> Result<(), ContextError> {
         self.record_anchor(anchor).map_err(|error| ContextError::NotRecorded {
             directory: self.directory.clone(),
@@ -267,7 +285,12 @@ impl ClusterContext {
         let certificate = self.identity()?.certificate_pem(clock::now());
         files::replace(&self.directory.join(CERTIFICATE), certificate.as_bytes())?;
         self.set_authorities(&anchor.authorities)?;
-        self.update(|description| description.cluster_id = Some(anchor.cluster_id))?;
+        if let Some(token) = self.token()?.filter(|_| self.description.bootstrap.is_some()) {
+            files::replace(&self.directory.join(BOOTSTRAP_TOKEN), token.expose().as_bytes())?;
+        }
+        self.update(|description| {
+            (description.cluster_id, description.bootstrap) = (Some(anchor.cluster_id), None);
+        })?;
         files::remove(&self.directory.join(TOKEN))?;
         Ok(())
     }
@@ -282,8 +305,13 @@ impl ClusterContext {
     ) -> Result<(), ContextError> {
         let authorities = files::read(&self.directory.join(AUTHORITIES), MAX)?;
         let operator = operator.to_owned();
-        let description =
-            ContextFile { operator, endpoints, local: None, ..self.description.clone() };
+        let description = ContextFile {
+            operator,
+            endpoints,
+            local: None,
+            bootstrap: None,
+            ..self.description.clone()
+        };
         let path = directory.join(FILE);
         let text = compose(&path, &description)?;
         files::create_private_directory(directory)?;
@@ -309,7 +337,10 @@ impl ClusterContext {
     }
 
     /// Changes the description on disk. Another `musterctl` may have changed it since it was read.
-    fn update(&mut self, change: impl FnOnce(&mut ContextFile)) -> Result<(), ContextError> {
+    pub(crate) fn update(
+        &mut self,
+        change: impl FnOnce(&mut ContextFile),
+    ) -> Result<(), ContextError> {
         let failed = |error| FileError::Read(self.directory.clone(), error);
         let locked = File::open(&self.directory).map_err(failed)?;
         flock(&locked, FlockOperation::LockExclusive).map_err(|error| failed(error.into()))?;

@@ -6,7 +6,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::{
-    AUTHORITIES, CERTIFICATE, ClusterContext, ContextError, FILE, KEY, MAX, RELEASE_KEY, TOKEN,
+    AUTHORITIES, BOOTSTRAP_TOKEN, CERTIFICATE, ClusterContext, ContextError, FILE, KEY, MAX,
+    RELEASE_KEY, TOKEN,
 };
 use crate::clock;
 use crate::files::{self, FileError};
@@ -163,6 +164,13 @@ impl ContextStore {
         let mut description = from.description.clone();
         // A local cluster has one context, of its own name. A copy only gives access.
         description.local.take_if(|_| name != from.description.cluster_name);
+        // Two contexts that permit a bootstrap could found two clusters. So the copy gets that right only if the
+        // original has lost it.
+        if description.bootstrap.take().is_some() {
+            let mut moved = None;
+            let updated = from.clone().update(|original| moved = original.bootstrap.take());
+            description.bootstrap = moved.filter(|_| updated.is_ok());
+        }
         for endpoint in endpoints {
             if !description.endpoints.contains(endpoint) {
                 description.endpoints.push(endpoint.clone());
@@ -175,7 +183,7 @@ impl ContextStore {
             let certificate = identity.certificate_pem(clock::now());
             copies.push((directory.join(CERTIFICATE), certificate.into()));
         }
-        for optional in [TOKEN, AUTHORITIES, RELEASE_KEY] {
+        for optional in [TOKEN, BOOTSTRAP_TOKEN, AUTHORITIES, RELEASE_KEY] {
             match files::read(&from.directory.join(optional), MAX) {
                 Ok(text) => copies.push((directory.join(optional), text)),
                 Err(error) if error.is_missing() => {}
@@ -259,6 +267,7 @@ mod tests {
     fn put(store: &ContextStore, name: &str) {
         let directory = store.create_directory(name).unwrap();
         let description = ContextFile {
+            bootstrap: None,
             format: crate::context::FORMAT,
             cluster_name: name.to_owned(),
             operator: "admin".to_owned(),

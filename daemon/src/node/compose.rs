@@ -286,6 +286,8 @@ fn formation(
         token_id: prepared.token.id.to_string(),
         expect: usize::from(config.cluster.expect),
         founders: config.cluster.founders.clone(),
+        window: config.cluster.bootstrap_window.clone(),
+        admins: muster_os::stored::admins(config),
         join_only: if prepared.token.id.is_join_only() {
             Some(JoinOnlyReason::CreatedToken)
         } else {

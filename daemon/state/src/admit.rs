@@ -63,6 +63,7 @@ impl ClusterState {
             return Ok(CommandOutcome::Admitted { node, already_member });
         }
         self.tokens.count_use(&admit.token);
+        self.applicants.remove(&node);
         let member = Member {
             id: node,
             public_key: admit.public_key,

@@ -152,6 +152,7 @@ impl ClusterState {
     }
 
     /// Drafts the entry for this command, before the command changes the names in it.
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub(super) fn draft_audit_entry(&self, command: &Command) -> Option<AuditDraft> {
         let node = |id| self.actor_name(&AuditActor::Node(id));
         let (actor, action, subject, record_refusals) = match command {
@@ -201,6 +202,7 @@ impl ClusterState {
             | Command::ApplyConfig(_)
             | Command::ConfirmConfig(_)
             | Command::EndTrial(_)
+            | Command::ApproveApplicant(_)
             | Command::Remove(_)
             | Command::DeclareDestroyed(_)
             | Command::Recover(_)
@@ -214,6 +216,7 @@ impl ClusterState {
                 (actor, action, subject, !matches!(command, Command::StepRollout(_)))
             }
             Command::Report(_)
+            | Command::ListApplicant(_)
             | Command::RecordAudit(_)
             | Command::RecordEvent(_)
             | Command::Once(_)
@@ -269,6 +272,9 @@ impl ClusterState {
             Command::RemoveImageArchive(remove) => {
                 let subject = format!("archive {}", remove.digest.short());
                 (remove.by, AuditAction::RemoveImageArchive, subject)
+            }
+            Command::ApproveApplicant(approve) => {
+                (approve.by, AuditAction::ApproveNode, self.applicant_name(&approve.node))
             }
             Command::Remove(remove) => (
                 remove.by,

@@ -49,6 +49,10 @@ pub enum Command {
     InstallAuthorities(Box<InstallAuthorities>),
     /// Makes a node a member. A node that is a member already is admitted without spending a use.
     Admit(AdmitMember),
+    /// Lists a node that waits for an admin's approval. A repetition is harmless.
+    ListApplicant(AdmitMember),
+    /// Allows such a node to join the control plane. A repetition is harmless.
+    ApproveApplicant(ApproveApplicant),
     /// Ends a membership permanently.
     Remove(RemoveMember),
     /// A member's report about itself.
@@ -138,6 +142,7 @@ impl Command {
                 | Self::Barrier
                 | Self::Checkpoint
                 | Self::Admit(_)
+                | Self::ListApplicant(_)
                 | Self::Report(_)
                 | Self::RecordEvent(_)
         )
@@ -238,6 +243,13 @@ pub struct Operator {
     pub changed_at: UnixMillis,
     #[serde(default, skip_serializing_if = "is_default")]
     pub changed_index: LogIndex,
+}
+
+/// An admin's approval of a node that waits with the founding token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApproveApplicant {
+    pub node: NodeId,
+    pub by: AuditActor,
 }
 
 /// The new access of an operator.

@@ -178,7 +178,7 @@ fn report_with_release() -> MemberReport {
     MemberReport { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
 }
 
-fn commands_of_level_two() -> [(&'static str, Command); 12] {
+fn commands_of_level_two() -> [(&'static str, Command); 14] {
     let put = PutOperator {
         public_key: operator_key(210),
         name: "bob".to_owned(),
@@ -195,6 +195,14 @@ fn commands_of_level_two() -> [(&'static str, Command); 12] {
     [
         ("once", once()),
         ("declare-destroyed", crate::tests::key_holders::destroyed(4, ADMIN)),
+        ("list-applicant", Command::ListApplicant(admit(4, Role::ControlPlane))),
+        (
+            "approve-applicant",
+            Command::ApproveApplicant(crate::command::ApproveApplicant {
+                node: id(4),
+                by: by(ADMIN),
+            }),
+        ),
         ("put-operator", Command::PutOperator(put)),
         ("remove-operator", Command::RemoveOperator(remove_operator)),
         ("consent-to-reset", Command::ConsentToReset(consent)),
@@ -240,6 +248,16 @@ fn key_holders_are_read_as_they_were_written() {
 }
 
 #[test]
+fn applicants_are_read_as_they_were_written() {
+    let mut replica = TestReplica::founded(1);
+    let feature_level = FeatureLevel(6);
+    replica.done(Command::Report(MemberReport { feature_level: Some(feature_level), ..report(1) }));
+    let asks = AdmitMember { feature_level, ..admit(4, Role::ControlPlane) };
+    replica.done(Command::ListApplicant(asks));
+    guarded("applicant", &replica.state.applicants[&id(4)]);
+}
+
+#[test]
 fn commands_are_read_as_they_were_written() {
     for (name, command) in commands() {
         let stamped = TimestampedCommand { now: START, command };
@@ -254,6 +272,8 @@ fn every_command_has_a_sample() {
         Command::FoundCluster(_) => 0,
         Command::InstallAuthorities(_) => 1,
         Command::Admit(_) => 2,
+        Command::ListApplicant(_) => 36,
+        Command::ApproveApplicant(_) => 35,
         Command::Remove(_) => 3,
         Command::Report(_) => 4,
         Command::CreateToken(_) => 5,
@@ -293,7 +313,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..35).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..37).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.
@@ -359,6 +379,7 @@ fn refusals_keep_their_kinds() {
         RefusalKind::NotEnabled,
         RefusalKind::LastAdmin,
         RefusalKind::NoSuchOperator,
+        RefusalKind::AwaitsAdmin,
     ];
     let number = |kind: &RefusalKind| match kind {
         RefusalKind::NotFounded => 0,
@@ -380,12 +401,17 @@ fn refusals_keep_their_kinds() {
         RefusalKind::NotEnabled => 16,
         RefusalKind::LastAdmin => 17,
         RefusalKind::NoSuchOperator => 18,
-        RefusalKind::Unknown => 19,
+        RefusalKind::AwaitsAdmin => 19,
+        RefusalKind::Unknown => 20,
     };
     let numbers: Vec<_> = kinds.iter().map(number).collect();
-    assert_eq!(numbers, (0..19).collect::<Vec<_>>());
+    assert_eq!(numbers, (0..20).collect::<Vec<_>>());
     // Later kinds have a sample of their own.
-    for (file, kinds) in [("refusal-kinds", &kinds[..17]), ("refusal-kinds-2", &kinds[17..])] {
+    for (file, kinds) in [
+        ("refusal-kinds", &kinds[..17]),
+        ("refusal-kinds-2", &kinds[17..19]),
+        ("refusal-kinds-3", &kinds[19..]),
+    ] {
         let bytes = check(&format!("state/{file}.hex"), &encode(&kinds.to_vec()));
         assert_eq!(decode::<Vec<RefusalKind>>(&bytes, "sample").unwrap(), kinds);
     }

@@ -20,6 +20,9 @@ use super::{
 /// The highest level that this version supports.
 const RELEASED: FeatureLevel = FeatureLevel(6);
 
+/// The level from which the founding token admits a control-plane node only with an admin's approval.
+pub const APPROVALS: FeatureLevel = FeatureLevel(6);
+
 /// The level of [`Command::Once`].
 pub const REQUEST_IDS: FeatureLevel = FeatureLevel(5);
 
@@ -89,6 +92,7 @@ impl Command {
             Self::StartRollout(start) if !start.drains.is_empty() => UPGRADE_DRAINS,
             Self::StartRollout(start) => rollout_level(start),
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
+            Self::ListApplicant(_) | Self::ApproveApplicant(_) => APPROVALS,
             Self::ChangeSlot(_) => SLOT_HOLDS,
             Self::RecordEvent(_) => EVENTS,
             Self::Recover(_) => RECOVERY,

@@ -8,6 +8,7 @@
 compile_error!("the feature `next` is for tests, and a release build must not have it");
 
 mod admit;
+mod applicants;
 mod audit;
 mod authorities;
 mod checkpoint;
@@ -58,6 +59,7 @@ use muster_types::{FeatureLevel, LogIndex, NodeId, OperatorKey, Timeline, UnixMi
 use serde::{Deserialize, Serialize};
 
 pub use admit::AdmissionEffect;
+pub use applicants::Applicant;
 pub use audit::{AuditAction, AuditEntry, AuditExport};
 pub use authorities::ClusterAuthorities;
 pub use command::{
@@ -103,6 +105,8 @@ pub struct ClusterState {
     consents: reset::Consents,
     members: members::Registry,
     tokens: tokens::Tokens,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    applicants: applicants::Applicants,
     etcd: etcd::EtcdPlan,
     #[serde(skip_serializing_if = "Option::is_none")]
     etcd_restore: Option<EtcdRestore>,
@@ -164,6 +168,7 @@ impl ClusterState {
         let outcome = self.dispatch(at, command).unwrap_or_else(CommandOutcome::Refused);
         self.push_audit_entry(at, draft, &outcome);
         self.set_first_feature_level();
+        self.narrow_founding_token();
         outcome
     }
 
@@ -182,6 +187,8 @@ impl ClusterState {
                 self.install_authorities(&install.by, &install.authorities)
             }
             Command::Admit(admit) => self.admit(at, admit),
+            Command::ListApplicant(admit) => Ok(self.list_applicant(at, admit)),
+            Command::ApproveApplicant(approve) => self.approve_applicant(at, approve),
             Command::Remove(remove) => self.remove(at, remove),
             Command::DeclareDestroyed(declare) => self.declare_destroyed(declare),
             Command::Report(report) => self.report(at, report),

@@ -83,6 +83,8 @@ pub enum RefusalKind {
     LastAdmin,
     /// No operator has this name.
     NoSuchOperator,
+    /// An admin has yet to approve the node.
+    AwaitsAdmin,
     /// A kind of a later version. Only the message says more.
     #[serde(other)]
     Unknown,

@@ -1,6 +1,7 @@
 //! Unit tests of `apply`: one per guarantee, and the exact message of each refusal.
 
 mod admission;
+mod applicants;
 mod audit;
 mod checkpoint;
 mod config;

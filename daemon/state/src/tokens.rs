@@ -11,6 +11,7 @@ use muster_types::{DurationMillis, LogIndex, NodeId, Role, UnixMillis};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::command::{AdmitMember, AuditActor, CreateToken, RevokeToken, TokenGrant};
+use super::feature_level::APPROVALS;
 use super::{
     ApplyContext, ClusterState, CommandOutcome, CommandRefusal, OperatorOrigin, RefusalKind, limits,
 };
@@ -200,6 +201,9 @@ impl ClusterState {
             TokenStatus::Valid => {}
         }
         if !token.grant.roles.contains(&admit.role) {
+            if token.founding {
+                return self.check_approval(admit, now);
+            }
             return refuse(format!(
                 "token {id} does not admit a {role} node, and {name} is one by its machine.type and the \
                  patches that match its name; rename the machine, or {again}",
@@ -213,6 +217,18 @@ impl ClusterState {
                 admit.name
             )),
             _ => Ok(()),
+        }
+    }
+
+    /// Takes the control plane from the roles of the founding token, once the feature level has approvals.
+    pub(super) fn narrow_founding_token(&mut self) {
+        if self.feature_level() >= APPROVALS
+            && let Some(birth) = &self.birth
+            && let Some(token) = self.tokens.by_id.get_mut(&birth.token)
+            && token.founding
+            && token.grant.roles.contains(&Role::ControlPlane)
+        {
+            Arc::make_mut(token).grant.roles = [Role::Worker].into();
         }
     }
 

@@ -105,6 +105,7 @@ pub fn refusal(refusal: &CommandRefusal) -> WireRefusal {
         | RefusalKind::Full
         | RefusalKind::NotEnabled
         | RefusalKind::Unknown => WireReason::NotNow,
+        RefusalKind::AwaitsAdmin => WireReason::AwaitsAdmin,
         RefusalKind::Outdated => WireReason::Outdated,
         RefusalKind::NameTaken => WireReason::NameTaken,
         RefusalKind::Removed => WireReason::Removed,
@@ -316,7 +317,9 @@ pub fn recent_refusals(state: &ClusterState, now: UnixMillis) -> Vec<wire::Audit
     let admissions: Vec<_> =
         state.audit().filter(is_admission).filter(|entry| entry.is_ok()).collect();
     let age = |entry: &AuditEntry| now.saturating_duration_since(entry.time);
-    let mut subjects = BTreeSet::new();
+    // `applicants` lists these.
+    let mut subjects: BTreeSet<_> =
+        state.applicants(now).map(|(_, applicant)| format!("node {}", applicant.name)).collect();
     state
         .rejections()
         .rev()
@@ -329,10 +332,24 @@ pub fn recent_refusals(state: &ClusterState, now: UnixMillis) -> Vec<wire::Audit
                 .any(|later| later.index > entry.index && later.subject == entry.subject)
         })
         .filter(|entry| !is_about_reset(state, entry))
-        .filter(|entry| subjects.insert(&entry.subject))
+        .filter(|entry| subjects.insert(entry.subject.clone()))
         .take(limits::MAX_RECENT_REFUSALS)
         .map(audit_entry)
         .collect()
+}
+
+/// The machines that wait for an admin, by name.
+pub fn applicants(state: &ClusterState, now: UnixMillis) -> Vec<wire::Applicant> {
+    let waiting = state.applicants(now).filter(|(_, applicant)| !applicant.is_approved);
+    let mut all: Vec<_> = waiting
+        .map(|(id, applicant)| wire::Applicant {
+            name: applicant.name.to_string(),
+            id: id.to_string(),
+            address: applicant.address.to_string(),
+        })
+        .collect();
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
 }
 
 /// Returns true for the refusal of a node that was reset. It gets its order with that refusal.

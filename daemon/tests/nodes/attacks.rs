@@ -170,7 +170,7 @@ macro_rules! call_hello {
             "Birth" => client.birth(within(LIMIT, BirthRequest::default())).await.map(drop),
             "Join" => client.join(within(LIMIT, JoinRequest::default())).await.map(drop),
             "Renew" => client.renew(within(LIMIT, RenewRequest {})).await.map(drop),
-            "Anchor" => client.anchor(within(LIMIT, AnchorRequest {})).await.map(drop),
+            "Anchor" => client.anchor(within(LIMIT, AnchorRequest::default())).await.map(drop),
             other => panic!("{other} is not called yet"),
         };
         outcome.map_or_else(

@@ -305,7 +305,7 @@ async fn a_revoked_token_is_rejected_also_by_a_worker() -> Test {
         let session = dial(&lab, 5, target).await?;
         let refused = session.prove(&lab.token).await;
         assert!(matches!(refused, Err(ProveError::Refused { .. })), "{refused:?}");
-        session.client().anchor(AnchorRequest {}).await.unwrap_err();
+        session.client().anchor(AnchorRequest::default()).await.unwrap_err();
         let other = dial(&lab, 5, target).await?;
         let unproven = other.prove_with(lab.token.id(), &Token::generate().verifier()).await;
         assert!(matches!(unproven, Err(ProveError::Rejected { .. })), "{unproven:?}");
@@ -439,7 +439,7 @@ async fn the_anchor_lists_no_worker() -> Test {
     lab.admit(4).await;
     let session = dial(&lab, 5, 0).await?;
     session.prove(&lab.token).await?;
-    let peers = session.client().anchor(AnchorRequest {}).await?.into_inner().peers;
+    let peers = session.client().anchor(AnchorRequest::default()).await?.into_inner().peers;
     let is_listed = |name: &str| peers.iter().any(|peer| peer.name == name);
     assert!(is_listed("n2") && !is_listed("n5"), "{peers:?}");
     Ok(())

@@ -128,6 +128,7 @@ impl FormationCandidate {
             waiting_for,
             epoch: self.epoch,
             clock_ms: self.clock.map_or(0, UnixMillis::as_millis),
+            permit: None,
         }
     }
 }

@@ -19,11 +19,15 @@ mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
-use muster_messages::hello::{self, Admitted, BirthMessage, GreetReply, GreetRequest};
+use muster_messages::hello::{
+    self, Admitted, BirthMessage, FoundingOffer, GreetReply, GreetRequest,
+};
 use muster_pki::identity::IdentityKey;
-use muster_types::{FeatureLevel, NodeName, PublicKey, Role, UnixMillis};
+use muster_transport::hello::permit::PermitError;
+use muster_types::{FeatureLevel, NodeName, OperatorKey, PublicKey, Role, UnixMillis};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -56,6 +60,10 @@ pub struct FormationSettings {
     pub expect: usize,
     /// The names of the founders if the config lists them; otherwise empty.
     pub founders: Vec<NodeName>,
+    /// The time in which this node founds without a permit; `None` for never.
+    pub window: Option<Range<UnixMillis>>,
+    /// The operators whose permit counts.
+    pub admins: Vec<OperatorKey>,
     /// Set if this node takes part in no birth.
     pub join_only: Option<planner::JoinOnlyReason>,
     /// The birth fields by path; public values only.
@@ -115,6 +123,8 @@ pub enum RequestError {
     Candidate(#[from] CandidateError),
     #[error(transparent)]
     Birth(#[from] WireError),
+    #[error(transparent)]
+    Permit(#[from] PermitError),
     #[error("this node is stopping")]
     Stopped,
 }
@@ -131,7 +141,12 @@ enum Request {
     Greet {
         candidate: FormationCandidate,
         hints: Vec<SocketAddr>,
+        permit: Option<hello::Permit>,
         reply: oneshot::Sender<GreetReply>,
+    },
+    Offer {
+        permit: Option<hello::Permit>,
+        reply: oneshot::Sender<Result<Option<FoundingOffer>, PermitError>>,
     },
     Birth {
         from: PublicKey,
@@ -153,7 +168,15 @@ pub fn prepare<N: PeerDialer>(
     let FormationSettings { identity, name, role, mut addresses, token_id, join_only, .. } =
         settings;
     let FormationSettings {
-        expect, founders, birth_fields, feature_level, wall_clock, hook, ..
+        expect,
+        founders,
+        birth_fields,
+        feature_level,
+        wall_clock,
+        hook,
+        window,
+        admins,
+        ..
     } = settings;
     let config = BirthConfig {
         me: identity.node_id(),
@@ -175,11 +198,11 @@ pub fn prepare<N: PeerDialer>(
     };
     let birth = driver::BirthDriver::new(config, identity, store, hook)?;
     let planner = FormationPlanner::new(
-        LocalCandidate { candidate, expect, founders, join_only },
+        LocalCandidate { candidate, expect, founders, window, join_only },
         Instant::now().into_std(),
     );
     let (requests, inbox) = mpsc::channel(INBOX);
-    let inputs = task::Inputs { inbox, discovery, addresses, feature_level, wall_clock };
+    let inputs = task::Inputs { inbox, discovery, addresses, admins, feature_level, wall_clock };
     let task = FormationTask::new(planner, birth, network, inputs);
     let handle = Formation {
         requests,
@@ -197,12 +220,21 @@ impl Formation {
         remote: SocketAddr,
         request: GreetRequest,
     ) -> Result<GreetReply, RequestError> {
+        let permit = request.candidate.as_ref().and_then(|peer| peer.permit.clone());
         let mut candidate = FormationCandidate::from_wire(from, request.candidate)?;
         if candidate.addresses.is_empty() {
             candidate.addresses.push(remote);
         }
         let hints = candidate::hint_addresses(&request.peers);
-        self.ask(|reply| Request::Greet { candidate, hints, reply }).await
+        self.ask(|reply| Request::Greet { candidate, hints, permit, reply }).await
+    }
+
+    /// Takes an operator's permit, if there is one, and lists the machines that a permit could name.
+    pub async fn offer(
+        &self,
+        permit: Option<hello::Permit>,
+    ) -> Result<Option<FoundingOffer>, RequestError> {
+        Ok(self.ask(|reply| Request::Offer { permit, reply }).await??)
     }
 
     /// Answers one birth message of a peer that has proved the token.

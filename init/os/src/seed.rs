@@ -50,7 +50,7 @@ pub struct Seed {
     pub must_erase: bool,
     /// They were erased once.
     pub was_erased: bool,
-    /// Id of the token before a reset. With that one, the machine founds no cluster.
+    /// Id of the token before a reset or a wipe. With that one, the machine founds no cluster.
     pub former_token: Option<String>,
     /// The platform that the image was made for. Without it, DMI decides.
     #[serde(skip_serializing_if = "Option::is_none")]

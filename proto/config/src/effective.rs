@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use super::SecretText;
@@ -20,7 +21,7 @@ use super::kubernetes::KubernetesConfig;
 use super::os::{HostConfig, InstallConfig};
 use super::problem::{ConfigError, ConfigProblem};
 use super::value::HostPort;
-use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet};
+use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet, UnixMillis};
 
 /// Effective configuration of one node: checked, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub struct ClusterSection {
     pub expect: u8,
     /// The founders' names, exactly `expect` of them; empty when the document names none.
     pub founders: Vec<NodeName>,
+    /// The time in which machines found the cluster without a permit; `None` for never.
+    pub bootstrap_window: Option<Range<UnixMillis>>,
     /// Never empty; at least one is an admin.
     pub operators: Vec<OperatorConfig>,
     /// Those for machines, etcd, Kubernetes and the front proxy; `None` for one that is generated.
@@ -180,7 +183,9 @@ impl ClusterSection {
             key: item.get(&cluster::OPERATOR_KEY),
             role: item.get(&cluster::OPERATOR_ROLE),
         };
+        let window = document.get(&cluster::WINDOW_START).zip(document.get(&cluster::WINDOW_END));
         Self {
+            bootstrap_window: window.map(|(start, end)| start..end),
             name: document.get(&cluster::CLUSTER_NAME),
             expect: document.get(&cluster::EXPECT),
             founders: document.get(&cluster::FOUNDERS),

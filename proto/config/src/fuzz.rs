@@ -120,6 +120,7 @@ fn check_config(config: &NodeConfig) {
         cluster_name: cluster.name.clone(),
         expect: cluster.expect,
         founders: cluster.founders.clone(),
+        bootstrap_window: cluster.bootstrap_window.clone(),
         token: config.token.clone(),
         operators: cluster.operators.clone(),
         mdns: config.discovery.mdns,

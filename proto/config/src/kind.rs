@@ -16,7 +16,7 @@ use super::registries;
 use super::telemetry_values::{self, LogEndpoint, LogLineFormat, MetricsAddress};
 use super::value::{self, HostPort};
 use muster_types::{
-    ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet,
+    ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet, UnixMillis,
 };
 
 /// The kind of a value with the Rust type `T`.
@@ -236,6 +236,9 @@ pub(super) static UPLOAD_DIGEST: Kind<String> = Kind::scalar(["digest", "digests
 /// `None` for `off`.
 pub(super) static INTERVAL: Kind<Option<Duration>> =
     Kind::text(["time or `off`", "times"], "^([0-9]+[smhd]|off)$", value::interval);
+
+pub(super) static TIMESTAMP: Kind<UnixMillis> =
+    Kind::text(["date and time", "dates and times"], "^[-+0-9]", value::timestamp);
 
 pub(super) static SNAPSHOTS_KEPT: Kind<u8> =
     Kind::integer("number", (1, MAX_SNAPSHOTS as u64), &[], value::snapshots_kept);

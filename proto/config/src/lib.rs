@@ -105,7 +105,7 @@ pub use template::ConfigTemplate;
 pub use tree::invisible_cause;
 pub use value::BUNDLED;
 pub use worker_settings::settings_of_worker;
-pub use workers::{for_workers, is_scrubbed, scrub};
+pub use workers::{for_workers, is_scrubbed, scrub, without_window};
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

@@ -4,9 +4,10 @@
 //! decides only which fields get a value.
 
 use std::fmt::{self, Write as _};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use muster_types::NodeName;
+use muster_types::{NodeName, UnixMillis};
 use zeroize::Zeroizing;
 
 use super::field::FieldDefinition;
@@ -24,6 +25,7 @@ pub struct ConfigTemplate {
     pub expect: u8,
     /// Names of the founders; if empty, an example is written as a comment.
     pub founders: Vec<NodeName>,
+    pub bootstrap_window: Option<Range<UnixMillis>>,
     pub token: SecretText,
     pub operators: Vec<OperatorConfig>,
     pub mdns: bool,
@@ -128,6 +130,10 @@ impl ConfigTemplate {
             Some(Given::Number(self.expect))
         } else if is(cluster::FOUNDERS.path()) && !self.founders.is_empty() {
             Some(Given::Names(&self.founders))
+        } else if is(cluster::WINDOW_START.path()) {
+            self.bootstrap_window.as_ref().map(|window| Given::Time(window.start))
+        } else if is(cluster::WINDOW_END.path()) {
+            self.bootstrap_window.as_ref().map(|window| Given::Time(window.end))
         } else if is(cluster::OPERATORS.path()) {
             Some(Given::Operators(&self.operators))
         } else if is(patches::PATCHES.path()) {
@@ -142,6 +148,7 @@ impl ConfigTemplate {
 enum Given<'a> {
     Word(&'static str),
     Number(u8),
+    Time(UnixMillis),
     Text(&'a str),
     Path(&'a Path),
     Texts(&'a [String]),
@@ -157,6 +164,7 @@ impl Given<'_> {
         match self {
             Self::Word(word) => writeln!(out, " {word}"),
             Self::Number(number) => writeln!(out, " {number}"),
+            Self::Time(time) => writeln!(out, " \"{}\"", time.to_rfc3339()),
             Self::Text(text) => writeln!(out, " \"{text}\""),
             Self::Path(path) => writeln!(out, " \"{}\"", escaped(path)),
             Self::Texts(texts) => {

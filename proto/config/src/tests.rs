@@ -34,6 +34,7 @@ pub(super) fn template() -> ConfigTemplate {
         cluster_name: "demo".to_owned(),
         expect: 3,
         founders: Vec::new(),
+        bootstrap_window: None,
         token: SecretText::new(SECRET.to_owned()),
         operators: vec![OperatorConfig {
             name: "alice".to_owned(),

@@ -16,7 +16,7 @@ use muster_types::name::{is_domain_name, is_host_name, is_operator_name};
 use muster_types::number::parse_digits;
 use muster_types::text::quoted;
 use muster_types::{
-    ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet,
+    ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, OperatorKey, OperatorRole, Role, Subnet, UnixMillis,
 };
 
 /// Parses one of the known words; the error suggests the nearest one.
@@ -299,6 +299,16 @@ pub(super) fn interval(text: &str) -> Result<Option<Duration>, String> {
         _ if text == "off" => Ok(None),
         _ => Err(format!("{} is not `off` or a time from 5s to 30d, such as 6h", quoted(text))),
     }
+}
+
+pub(super) fn timestamp(text: &str) -> Result<UnixMillis, String> {
+    let time: jiff::Timestamp = text.parse().map_err(|_| {
+        format!(
+            "{} is not a date and time with its zone, such as 2027-03-01T09:00:00Z",
+            quoted(text)
+        )
+    })?;
+    Ok(UnixMillis::from_millis(time.as_millisecond()))
 }
 
 pub(super) fn snapshots_kept(text: &str) -> Result<u8, String> {

@@ -1,4 +1,4 @@
-//! A `node.yaml` for workers, made from that of the cluster.
+//! A `node.yaml` for machines that join, made from that of the cluster.
 
 use zeroize::Zeroizing;
 
@@ -18,10 +18,19 @@ const SCRUBBED: &str = "\
 # machine needs a new file: `musterctl token create --role worker --node-config FILE`.
 ";
 
+const WINDOW: &str = "cluster.bootstrapWindow";
+
+/// Returns a valid document without its comments, with which no machine founds a cluster by itself.
+pub fn without_window(text: &str) -> Zeroizing<String> {
+    let mut root = tree::load(text, &mut Problems::default()).unwrap_or_default();
+    root.remove_at(WINDOW);
+    Zeroizing::new(write::document(&root))
+}
+
 /// Returns a valid document without its comments and secrets, in which every node is a worker with this token.
 pub fn for_workers(text: &str, token: &str) -> Zeroizing<String> {
     let mut root = tree::load(text, &mut Problems::default()).unwrap_or_default();
-    for path in secret_paths().chain([ROLE.path(), FOUNDERS.path()]) {
+    for path in secret_paths().chain([ROLE.path(), FOUNDERS.path(), WINDOW]) {
         remove_everywhere(&mut root, path);
     }
     root.add_text(ROLE.path(), "worker");

@@ -43,6 +43,7 @@ with_call_actions! {
     DenyCall "deny-call" "an operator made a call that it may not make, or asked for an invalid change";
     CreateToken "create-token" "a join token was created";
     RevokeToken "revoke-token" "a join token was revoked";
+    ApproveNode "approve-node" "a machine with the founding token was allowed to join the control plane";
     RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
     DeclareDestroyed "declare-destroyed" "an admin said that the machine of a removed control-plane node is destroyed";
     Recover "recover" "the cluster was continued without its majority";

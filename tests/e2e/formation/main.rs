@@ -3,4 +3,5 @@
 mod birth;
 mod birth_faults;
 mod joins;
+mod permits;
 mod second_cluster;

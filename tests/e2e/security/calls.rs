@@ -76,6 +76,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Status, "etcd snapshots", 0, &[0]),
     row(OperatorMethod::NodeStatus, "status -n cp-1", 0, &[0]),
     row(OperatorMethod::Health, "health", 0, &[0]),
+    row(OperatorMethod::AdmitNode, "node admit cp-9", 1, &[1]),
     row(OperatorMethod::RemoveNode, "node remove cp-9 --yes", 1, &[1]),
     row(OperatorMethod::PlanRemoval, "node remove cp-9 --dry-run", 1, &[1]),
     row(OperatorMethod::DeclareDestroyed, "node destroyed cp-9", 1, &[1]),

@@ -5,7 +5,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_messages::hello::{
-    AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
+    AnchorReply, AnchorRequest, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest,
+    RenewReply,
 };
 use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_transport::endpoint::RpcCaller;
@@ -90,7 +91,7 @@ impl HelloHandler for TestHelloHandler {
         Ok(RenewReply::default())
     }
 
-    async fn anchor(&self, _: AuthenticatedPeer) -> Result<AnchorReply, Status> {
+    async fn anchor(&self, _: AuthenticatedPeer, _: AnchorRequest) -> Result<AnchorReply, Status> {
         self.anchor_calls.fetch_add(1, Ordering::SeqCst);
         Ok(self.anchor.lock().unwrap().clone())
     }

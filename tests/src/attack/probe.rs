@@ -70,7 +70,7 @@ async fn call_hello(target: SocketAddr) -> Result<()> {
     print_reply("Greet", hello.greet(GreetRequest::default()).await)?;
     print_reply("Birth", hello.birth(BirthRequest::default()).await)?;
     print_reply("Join", hello.join(JoinRequest::default()).await)?;
-    print_reply("Anchor", hello.anchor(AnchorRequest {}).await)?;
+    print_reply("Anchor", hello.anchor(AnchorRequest::default()).await)?;
     print_reply("Renew", hello.renew(RenewRequest {}).await)?;
     let mut node = NodeClient::new(session.channel());
     print_reply("AppendEntries", node.append_entries(RaftMessage::default()).await)?;

@@ -236,7 +236,7 @@ impl Create {
             (ClusterRecord::path(&directory), record.compose(&directory)?.into()),
         ];
         all.extend(key);
-        all.extend(plan.context(&context, &endpoints, Some(directory.clone()))?);
+        all.extend(plan.context(&context, &endpoints, Some(directory.clone()), None)?);
 
         store.pin_current()?;
         files::create_private_directory(&directory)?;

@@ -10,7 +10,7 @@ use muster_os::stored::hardware_name;
 
 use super::discover::allow_search;
 use super::error::OsError;
-use super::image::read_node_file;
+use super::image::{for_new_machines, read_node_file};
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
@@ -68,7 +68,7 @@ impl Adopt {
                 );
             }
             let action = MaintenanceAction::Apply {
-                node_file: text.to_string(),
+                node_file: for_new_machines(&text, &document, Some(context)),
                 image_key: image_key(&machine.operator),
                 image: release.iter().flat_map(OsRelease::files).collect(),
                 refuses_removals: !self.yes,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
+use muster_config::{ConfigDocument, MAX_BYTES, for_workers, without_window};
 use muster_os::maintenance::proof::image_key;
 use muster_os::platform::{MetadataUrl, Platform};
 use muster_os::seed::Seed;
@@ -100,6 +100,26 @@ pub(super) fn read_node_file(
     Ok((text, document))
 }
 
+/// Returns the text of a `node.yaml` for new machines. Once the context has met that cluster, they must only join it.
+pub(super) fn for_new_machines(
+    text: &str,
+    document: &ConfigDocument,
+    context: Option<&ClusterContext>,
+) -> String {
+    let has_met = |cluster: &str| {
+        let known = context.map(|context| &context.description);
+        known.is_some_and(|known| known.cluster_id.is_some() && known.cluster_name == cluster)
+    };
+    match document.effective(&document.hostname().unwrap_or_else(|| hardware_name(&[]))) {
+        Ok(config)
+            if config.cluster.bootstrap_window.is_some() && has_met(&config.cluster.name) =>
+        {
+            without_window(text).to_string()
+        }
+        _ => text.to_owned(),
+    }
+}
+
 impl Image {
     /// With a configuration it needs no context.
     pub(super) async fn run(
@@ -121,9 +141,9 @@ impl Image {
         let context = if config.is_some() && !self.worker { context.ok() } else { Some(context?) };
         let operator = context.as_ref().map(ClusterContext::identity).transpose()?;
         let token = self.worker.then(Token::generate_join_only);
-        let node_file = config.as_ref().map(|(text, _)| match &token {
+        let node_file = config.as_ref().map(|(text, document)| match &token {
             Some(token) => for_workers(text, &token.expose()).to_string(),
-            None => text.to_string(),
+            None => for_new_machines(text, document, context.as_ref()),
         });
         let platform = self.platform.filter(|platform| *platform != Platform::Metal);
         // Anybody on the network can fetch a file for PXE, and a platform's images are shared among its users.
@@ -196,10 +216,36 @@ impl Render for Written {
                  Next: boot the machines, then musterctl members"
             }
             Secrets::All => {
-                "Warning: it holds the token and every other secret of node.yaml. Whoever has it can join the control \
-                 plane.\n\nNext: boot the machines, then musterctl kubeconfig"
+                "Warning: it holds the token and every other secret of node.yaml. Whoever has it can be a founder, \
+                 and later join as a worker.\n\nNext: boot the machines, then musterctl kubeconfig"
             }
         };
         format!("Wrote {}. {rest}", self.file.display())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_types::ClusterId;
+
+    use super::*;
+    use crate::cli::init::NewCluster;
+
+    #[test]
+    fn a_context_that_has_met_its_cluster_gives_new_machines_no_window() {
+        let (cluster, dir) = (NewCluster::new("prod", 3, "admin"), tempfile::tempdir().unwrap());
+        for (path, text) in cluster.context(dir.path(), &[], None, None).unwrap() {
+            std::fs::write(path, text).unwrap();
+        }
+        let mut context = ClusterContext::load(dir.path(), "prod").unwrap();
+        let text = cluster.document().unwrap();
+        let parse = |text: &str| ConfigDocument::parse(text, &|_| Ok(())).unwrap();
+        let config = |text: &str| parse(text).effective(&"cp-1".parse().unwrap()).unwrap();
+        let mut expected = config(&text);
+        assert_eq!(config(&for_new_machines(&text, &parse(&text), Some(&context))), expected);
+        assert!(expected.cluster.bootstrap_window.take().is_some());
+        context.description.cluster_id = Some(ClusterId::from_bytes([1; 32]));
+        assert_eq!(config(&for_new_machines(&text, &parse(&text), Some(&context))), expected);
+        assert_eq!(config(&for_workers(&text, "token")).cluster.bootstrap_window, None);
     }
 }

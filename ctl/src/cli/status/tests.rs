@@ -28,6 +28,7 @@ fn a_cluster_is_shown_in_every_form() {
     };
     let view = StatusView {
         is_stale: false,
+        applicants: Vec::new(),
         conditions: Vec::new(),
         paused_rollout: None,
         cluster_name: Some("demo".to_owned()),
@@ -56,6 +57,7 @@ fn a_ready_node_shows_the_warnings_about_its_machine() {
     };
     let view = StatusView {
         is_stale: false,
+        applicants: Vec::new(),
         conditions: Vec::new(),
         paused_rollout: None,
         cluster_name: Some("demo".to_owned()),

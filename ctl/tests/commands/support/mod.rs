@@ -113,6 +113,7 @@ impl MockCluster {
         match waiting_for {
             Some(_) => AnchorReply { node: Some(node), ..AnchorReply::default() },
             None => AnchorReply {
+                offer: None,
                 node: Some(node),
                 cluster_id: self.id.to_vec(),
                 cluster_name: "demo".to_owned(),

@@ -18,8 +18,10 @@ use super::rejections::should_record;
 use crate::pki::certificate;
 use crate::process::clock;
 use crate::raft::{GroupError, RaftGroup};
-use muster_state::command::AdmitMember;
-use muster_state::{AdmissionEffect, ClusterState, Command, Member, limits, view};
+use muster_state::command::{AdmitMember, RecordAudit};
+use muster_state::{
+    AdmissionEffect, AuditAction, ClusterState, Command, Member, RefusalKind, limits, view,
+};
 
 /// Maximum burst of changes that one member makes by joining again, and the interval after which one
 /// more is allowed. A compromised member must not fill the Raft log.
@@ -80,7 +82,15 @@ async fn try_admit(
     if state.member(&joining).is_some() && group.voters().contains(&joining) {
         return Err(refused(Reason::Invalid, lost_membership(&admit.name)));
     }
-    let must_write = match state.check_admit(&admit, now) {
+    let effect = state.check_admit(&admit, now);
+    if effect == Ok(AdmissionEffect::Joins) {
+        check_before_first_level(group, &state, &admit).await?;
+    }
+    let waits = effect.as_ref().is_err_and(|refusal| refusal.kind == RefusalKind::AwaitsAdmin);
+    if waits && state.is_new_applicant(&admit, now) {
+        group.propose(Command::ListApplicant(admit.clone())).await.map_err(|e| not_now(&e))?;
+    }
+    let must_write = match effect {
         Ok(AdmissionEffect::Unchanged) => false,
         Ok(AdmissionEffect::Updates) if !joins.try_acquire(joining) => {
             let message = "this member has joined too often with other addresses; retry later";
@@ -103,6 +113,28 @@ async fn try_admit(
     member
         .and_then(|member| admission_reply(&state, member, view::peers(first)))
         .ok_or_else(|| refused(Reason::NotNow, "the certificate is not issued yet"))
+}
+
+/// Refuses what the state would still admit. The audit entry lets `status` show the machine.
+async fn check_before_first_level(
+    group: &RaftGroup,
+    state: &ClusterState,
+    admit: &AdmitMember,
+) -> Result<(), Refusal> {
+    let Err(refusal) = state.check_before_first_level(admit) else { return Ok(()) };
+    if should_record(state, admit, &refusal, clock::now_millis()) {
+        let record = RecordAudit {
+            by: group.me(),
+            operator: None,
+            action: AuditAction::Admit.to_string(),
+            subject: format!("node {}", admit.name),
+            outcome: refusal.message.clone(),
+            address: None,
+            is_denial: false,
+        };
+        group.propose(Command::RecordAudit(record)).await.map_err(|error| not_now(&error))?;
+    }
+    Err(view::refusal(&refusal))
 }
 
 /// Builds the command that admits this peer.

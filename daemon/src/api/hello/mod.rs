@@ -15,8 +15,9 @@ use std::sync::Arc;
 
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{
-    AnchorReply, BirthMessage, Candidate, GreetReply, GreetRequest, JoinReply, JoinRequest,
-    NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate, join_reply, renew_reply,
+    AnchorReply, AnchorRequest, BirthMessage, Candidate, GreetReply, GreetRequest, JoinReply,
+    JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate, join_reply,
+    renew_reply,
 };
 use muster_pki::proof::ProofTranscript;
 use muster_pki::token::{Token, TokenId, TokenVerifier};
@@ -351,7 +352,11 @@ impl HelloHandler for HelloService {
         })
     }
 
-    async fn anchor(&self, _peer: AuthenticatedPeer) -> Result<AnchorReply, Status> {
+    async fn anchor(
+        &self,
+        _peer: AuthenticatedPeer,
+        request: AnchorRequest,
+    ) -> Result<AnchorReply, Status> {
         let node = Some(self.own_candidate());
         let (cluster_id, cluster_name) = match self.stage() {
             HelloStage::ControlPlane(_, state) => match state.birth() {
@@ -364,9 +369,16 @@ impl HelloHandler for HelloService {
                 }
                 None => return Ok(AnchorReply { node, ..Default::default() }),
             },
-            HelloStage::Forming | HelloStage::Removed => {
-                return Ok(AnchorReply { node, ..Default::default() });
+            HelloStage::Forming => {
+                let offer = match &self.formation {
+                    Some(formation) => formation.offer(request.permit).await,
+                    None => Ok(None),
+                };
+                let offer =
+                    offer.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                return Ok(AnchorReply { node, offer, ..Default::default() });
             }
+            HelloStage::Removed => return Ok(AnchorReply { node, ..Default::default() }),
         };
         let trust = Arc::clone(&self.trust.borrow());
         let authorities = trust.credentials.iter().flat_map(|own| own.bundle().to_der()).collect();
@@ -376,6 +388,7 @@ impl HelloHandler for HelloService {
             cluster_name,
             machine_authorities: authorities,
             peers: convert::peers(trust.control_plane().map(|(_, peer)| peer)),
+            offer: None,
         })
     }
 

@@ -188,6 +188,7 @@ pub(super) fn refusal_status(refusal: CommandRefusal) -> Status {
         | RefusalKind::Stale
         | RefusalKind::Outdated
         | RefusalKind::NotEnabled
+        | RefusalKind::AwaitsAdmin
         | RefusalKind::Unknown => Status::failed_precondition(message),
     }
 }

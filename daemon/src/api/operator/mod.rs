@@ -2,6 +2,7 @@
 //! answered here or forwarded to that node.
 
 mod access;
+mod applicants;
 mod audit;
 mod audit_outcome;
 mod config;

@@ -87,7 +87,8 @@ impl OperatorContext {
         self.add_last_lines(&caller.key, members).await;
         let paused = state.rollout().filter(|one| matches!(one.phase, RolloutPhase::Paused(_)));
         let paused_rollout = paused.map_or(0, |one| one.id.0);
-        Ok(wire::StatusReply { nodes, refused, paused_rollout, conditions })
+        let applicants = muster_state::view::applicants(&state, clock::cluster_now(&state));
+        Ok(wire::StatusReply { nodes, refused, paused_rollout, conditions, applicants })
     }
 
     /// Returns the statuses of all members, ordered by name. One without an answer within `limit` is unreachable.

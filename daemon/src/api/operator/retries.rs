@@ -51,6 +51,7 @@ const fn effect(method: OperatorMethod) -> Option<Effect> {
     match method {
         M::ApplyConfig
         | M::ConfirmConfig
+        | M::AdmitNode
         | M::CreateToken
         | M::RevokeToken
         | M::AddOperator

@@ -8,7 +8,7 @@ use muster_types::{NodeId, Role};
 
 use super::{
     ALONE_DELAY, BOUND_PEER_GRACE, FormationAction, FormationPlanner, JoinOnlyReason,
-    KnownCandidate, LocalCandidate, PEER_TTL, RANK_DELAY, STABLE_TIME,
+    KnownCandidate, LocalCandidate, RANK_DELAY, STABLE_TIME,
 };
 use crate::birth::{BirthRecord, Founder};
 use crate::candidate::{CandidateCommitment, FormationCandidate};
@@ -54,10 +54,8 @@ impl FormationPlanner {
         if self.is_search_due(now) {
             return FormationAction::Search;
         }
-        let obstacle = self.birth_obstacle(now);
-        let obstacle = obstacle.or_else(|| self.config_difference(now));
-        let conflict = obstacle.or_else(|| self.name_conflict(now));
-        if let Some(reason) = conflict.or_else(|| self.address_conflict(now)) {
+        let obstacle = self.fault(now).or_else(|| self.join_only());
+        if let Some(reason) = obstacle.or_else(|| self.conflict(now)) {
             return wait(reason, None);
         }
         self.select_founders(now)
@@ -65,43 +63,49 @@ impl FormationPlanner {
 
     /// Returns the reason why this node takes part in no birth now, whichever node proposes it.
     pub fn birth_obstacle(&self, now: Instant) -> Option<String> {
+        self.fault(now)
+            .or_else(|| self.join_only())
+            .or_else(|| self.missing_permit(now))
+            .or_else(|| self.other_founders())
+    }
+
+    /// Returns a reason against a birth that no permit overrules.
+    pub(super) fn fault(&self, now: Instant) -> Option<String> {
         self.duplicate_identity(now)
             .or_else(|| self.living_cluster(now))
-            .or_else(|| self.join_only())
             .or_else(|| self.unset_clock())
             .or_else(|| self.clock_difference(now))
-            .or_else(|| self.too_many_candidates(now))
+    }
+
+    /// Describes candidates that cannot be in one cluster.
+    pub(super) fn conflict(&self, now: Instant) -> Option<String> {
+        self.config_difference(now)
+            .or_else(|| self.name_conflict(now))
+            .or_else(|| self.address_conflict(now))
+    }
+
+    /// Describes the founders if the config or the permit leaves this node out.
+    fn other_founders(&self) -> Option<String> {
+        let LocalCandidate { candidate: own, founders, .. } = &self.own;
+        if !self.own.may_found(&own.name) {
+            return Some(format!("the founders {} to found the cluster", list(founders)));
+        }
+        (!self.may_found(own))
+            .then(|| "the machines that `musterctl` has permitted to found the cluster".to_owned())
     }
 
     fn join_only(&self) -> Option<String> {
+        let is_rebuild = self.permit.as_ref().is_some_and(|permit| permit.is_rebuild);
         let reason = match self.own.join_only? {
+            JoinOnlyReason::Reset if is_rebuild => return None,
             JoinOnlyReason::Reset => {
-                "this node was reset; to found a new one, delete `join-only` in its state directory, and restart it \
-                 (Muster OS: `musterctl os wipe`, then `apply-config`)"
+                "this node was reset; to found a new one, run `musterctl bootstrap --again`"
             }
             JoinOnlyReason::CreatedToken => {
                 "a token of `musterctl token create` founds none; machine.discovery.static or .dns must name a member"
             }
         };
         Some(format!("a cluster to join: {reason}{}", self.unreachable_addresses()))
-    }
-
-    /// With twice as many candidates as founders, two disjoint sets of them could each found a cluster.
-    fn too_many_candidates(&self, now: Instant) -> Option<String> {
-        let LocalCandidate { expect, founders, .. } = &self.own;
-        let is_candidate = |(_, peer): &(&NodeId, &KnownCandidate)| {
-            let is_member = matches!(peer.candidate.state, CandidateCommitment::Member(_));
-            peer.candidate.role == Role::ControlPlane && !is_member
-        };
-        let found = 1 + self.present(now).filter(is_candidate).count();
-        let (limit, is_named) = (2 * expect, !founders.is_empty());
-        (found >= limit && !is_named).then(|| {
-            format!(
-                "{} of {found} control-plane machines to be stopped until the cluster exists: {limit} \
-                 or more (2 x cluster.expect) could found two clusters; or set cluster.founders on all",
-                found + 1 - limit
-            )
-        })
     }
 
     /// Members of a cluster that this node may join. Control-plane nodes come first, since workers
@@ -185,19 +189,15 @@ impl FormationPlanner {
     /// Selects the founders to propose, or returns what is missing.
     fn select_founders(&mut self, now: Instant) -> FormationAction {
         let LocalCandidate { candidate: own, expect, founders, .. } = &self.own;
-        if !self.own.may_found(&own.name) {
-            return wait(format!("the founders {} to found the cluster", list(founders)), None);
+        if let Some(reason) = self.other_founders() {
+            return wait(reason, None);
         }
-        let reached =
-            |peer: &KnownCandidate| peer.last_reached.is_some_and(|at| now < at + PEER_TTL);
-        let mut candidates = vec![own];
-        for (_, peer) in self.present(now) {
-            let candidate = &peer.candidate;
-            let fits = candidate.role == Role::ControlPlane && self.own.may_found(&candidate.name);
-            if fits && candidate.state == CandidateCommitment::Fresh && reached(peer) {
-                candidates.push(candidate);
-            }
-        }
+        let fits = |peer: &&FormationCandidate| {
+            peer.state == CandidateCommitment::Fresh && self.may_found(peer)
+        };
+        let mut candidates: Vec<_> =
+            std::iter::once(own).chain(self.reached(now).filter(fits)).collect();
+        let missing_permit = self.missing_permit(now);
         if candidates.len() < *expect {
             let here: Vec<_> = candidates.iter().map(|candidate| &candidate.name).collect();
             let absent: Vec<_> = founders.iter().filter(|name| !here.contains(name)).collect();
@@ -209,6 +209,10 @@ impl FormationPlanner {
                 list(here),
                 self.unreachable_addresses()
             );
+            let first = missing_permit.map(|permit| format!("{permit}; a new one also needs "));
+            return wait(first.unwrap_or_default() + &reason, None);
+        }
+        if let Some(reason) = missing_permit {
             return wait(reason, None);
         }
         candidates.sort_by_key(|candidate| candidate.id());
@@ -228,7 +232,7 @@ impl FormationPlanner {
         let Some(rank) = founders.iter().position(|founder| founder.id() == me) else {
             return wait(format!("the cluster that {names} are founding"), None);
         };
-        let is_named = !self.own.founders.is_empty();
+        let is_named = !self.own.founders.is_empty() || self.has_permit();
         let alone_delay =
             if self.own.expect == 1 && !is_named { ALONE_DELAY } else { Duration::ZERO };
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);

@@ -68,6 +68,7 @@ fn run(timing: Timing) -> Outcome {
         candidate: all[0].clone(),
         expect: 3,
         founders: Vec::new(),
+        window: super::tests::always(),
         join_only: None,
     };
     let mut planner = FormationPlanner::new(own, start);

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod clocks;
+mod consent;
 mod decide;
 mod duplicate_identity;
 #[cfg(test)]
@@ -18,8 +19,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use muster_transport::hello::permit::BootstrapPermit;
 use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
 
 pub use self::addresses::without_address_count;
@@ -84,6 +87,8 @@ pub struct LocalCandidate {
     pub expect: usize,
     /// The names of the founders if the config lists them, otherwise empty.
     pub founders: Vec<NodeName>,
+    /// The time in which this node founds without a permit; `None` for never.
+    pub window: Option<Range<UnixMillis>>,
     /// Set if this node takes part in no birth.
     pub join_only: Option<JoinOnlyReason>,
 }
@@ -130,6 +135,8 @@ pub struct FormationPlanner {
     search: search::Search,
     /// The last news of a living cluster for this token.
     living_cluster: Option<search::LivingCluster>,
+    /// The newest permit. News of a living cluster ends it.
+    permit: Option<BootstrapPermit>,
     /// Two machines seen with the same identity.
     duplicate_identity: Option<duplicate_identity::DuplicateIdentity>,
     /// Time at which to decide again.
@@ -153,6 +160,7 @@ impl FormationPlanner {
             not_before: now,
             search: search::Search::first(now),
             living_cluster: None,
+            permit: None,
             duplicate_identity: None,
             next_decision_at: None,
             is_join_pending: false,
@@ -174,14 +182,20 @@ impl FormationPlanner {
             .filter(move |(_, peer)| now.saturating_duration_since(peer.last_seen) < PEER_TTL)
     }
 
+    /// Present peers that have recently replied to this node's greeting.
+    fn reached(&self, now: Instant) -> impl Iterator<Item = &FormationCandidate> {
+        let is_reached =
+            move |peer: &&KnownCandidate| peer.last_reached.is_some_and(|at| now < at + PEER_TTL);
+        self.present(now).map(|(_, peer)| peer).filter(is_reached).map(|peer| &peer.candidate)
+    }
+
     /// Returns true if this founder is present, may found, and has reported its epoch or a later one.
     pub(crate) fn has_met(&self, founder: &Founder, now: Instant) -> bool {
         let wanted = founder.id();
         self.present(now).any(|(id, peer)| {
             *id == wanted
                 && founder.epoch <= peer.candidate.epoch
-                && peer.candidate.role == Role::ControlPlane
-                && self.own.may_found(&peer.candidate.name)
+                && self.may_found(&peer.candidate)
         })
     }
 
@@ -281,6 +295,11 @@ impl FormationPlanner {
     pub fn start_epoch(&mut self, epoch: u64, pause: Duration, now: Instant) {
         self.own.candidate.epoch = epoch;
         self.not_before = now + pause;
+        self.greet_again(now);
+    }
+
+    /// Counts no peer as a founder until it has replied to another greeting.
+    fn greet_again(&mut self, now: Instant) {
         self.selection = (Vec::new(), now);
         for peer in self.peers.values_mut() {
             peer.last_reached = None;

@@ -83,7 +83,13 @@ mod tests {
     /// Machine `me` of three, with 64 hints.
     fn planner(me: usize, role: Role, now: Instant) -> FormationPlanner {
         let candidate = FormationCandidate { role, ..candidates(3).remove(me) };
-        let own = LocalCandidate { candidate, expect: 3, founders: Vec::new(), join_only: None };
+        let own = LocalCandidate {
+            candidate,
+            expect: 3,
+            founders: Vec::new(),
+            window: None,
+            join_only: None,
+        };
         let mut planner = FormationPlanner::new(own, now);
         planner.on_hints(&(100..164).map(address).collect(), now);
         planner

@@ -88,28 +88,36 @@ impl FormationPlanner {
         now: Instant,
     ) {
         if let CandidateCommitment::Member(cluster) = peer.state {
-            let sign = Sign::Member(cluster, peer.name.clone());
-            self.living_cluster = Some(LivingCluster { sign, last_seen: now });
+            self.on_living_cluster(Sign::Member(cluster, peer.name.clone()), now);
         } else if is_new && peer.role == Role::ControlPlane {
-            self.search.is_due = true;
+            self.search_again();
         }
+    }
+
+    pub(super) fn search_again(&mut self) {
+        self.search.is_due = true;
+    }
+
+    /// A permit that outlived the memory of the cluster would found a second one.
+    fn on_living_cluster(&mut self, sign: Sign, now: Instant) {
+        self.living_cluster = Some(LivingCluster { sign, last_seen: now });
+        self.permit = None;
     }
 
     /// Records that a member of a cluster of this node's token has refused the token.
     pub fn on_token_refused(&mut self, why: String, now: Instant) {
-        self.living_cluster = Some(LivingCluster { sign: Sign::TokenRefused(why), last_seen: now });
+        self.on_living_cluster(Sign::TokenRefused(why), now);
     }
 
     /// Records that a worker has named control-plane nodes of a cluster of this node's token.
     pub fn on_redirected(&mut self, why: String, to: &[SocketAddr], now: Instant) {
         self.on_peer_hints(to, now);
-        self.living_cluster = Some(LivingCluster { sign: Sign::Redirected(why), last_seen: now });
+        self.on_living_cluster(Sign::Redirected(why), now);
     }
 
     /// Records that a member of a cluster of this node's token could not check the token.
     pub fn on_token_undecided(&mut self, why: String, now: Instant) {
-        let sign = Sign::TokenUndecided(why);
-        self.living_cluster = Some(LivingCluster { sign, last_seen: now });
+        self.on_living_cluster(Sign::TokenUndecided(why), now);
     }
 
     /// Records a search that has begun. All addresses that have not answered are dialled again.

@@ -15,6 +15,7 @@ use super::{
 use crate::birth::{BirthCommitment, BirthRecord};
 use crate::candidate::{CandidateCommitment, FormationCandidate};
 
+mod consent;
 mod flood;
 mod wrong_machine;
 
@@ -24,6 +25,12 @@ const MET: Duration = Duration::from_millis(300);
 /// One millisecond before `moment`.
 fn before(moment: Duration) -> Duration {
     moment.saturating_sub(Duration::from_millis(1))
+}
+
+/// A bootstrap window that is open at any time.
+#[expect(clippy::unnecessary_wraps, reason = "the value of a field")]
+pub(super) fn always() -> Option<std::ops::Range<UnixMillis>> {
+    Some(UnixMillis::default()..UnixMillis::from_millis(i64::MAX))
 }
 
 pub(super) fn address(n: usize) -> SocketAddr {
@@ -68,6 +75,7 @@ impl Scenario {
             candidate: all[me].clone(),
             expect: 3,
             founders: Vec::new(),
+            window: always(),
             join_only: None,
         };
         let mut planner = FormationPlanner::new(own, start);
@@ -308,11 +316,7 @@ fn twice_as_many_candidates_as_founders_wait_and_report_the_rule() {
     scenario.waits(MET);
     assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
     scenario.reaches(&[5], MET + STABLE_TIME);
-    assert_eq!(
-        scenario.waits(MET + STABLE_TIME),
-        "1 of 6 control-plane machines to be stopped until the cluster exists: 6 or more (2 x \
-         cluster.expect) could found two clusters; or set cluster.founders on all"
-    );
+    assert!(scenario.waits(MET + STABLE_TIME).contains("6 control-plane machines are in sight"));
     scenario.planner.own.founders = ["m0", "m1", "m2"].map(|name| name.parse().unwrap()).into();
     assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
 }

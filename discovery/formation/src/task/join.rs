@@ -64,7 +64,10 @@ impl<N: PeerDialer> FormationTask<N> {
                 let why = sanitize(&refusal.message);
                 match refusal.reason() {
                     Reason::Outdated => return Err(FormationError::Outdated(why)),
-                    Reason::NotNow | Reason::Unspecified => JoinResult::Failed(why),
+                    // The admin's command waits for the join.
+                    Reason::NotNow | Reason::Unspecified | Reason::AwaitsAdmin => {
+                        JoinResult::Failed(why)
+                    }
                     _ => JoinResult::Refused(why),
                 }
             }

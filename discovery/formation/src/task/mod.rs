@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 
 use muster_messages::hello::{self, GreetReply, GreetRequest, Hint};
 use muster_pki::identity;
+use muster_transport::hello::permit::{BootstrapPermit, PermitError};
 use muster_types::limits::MAX_HINTS;
 use muster_types::limits::MAX_WAITING_FOR;
 use muster_types::text::sanitize_within;
-use muster_types::{FeatureLevel, NodeId, UnixMillis};
+use muster_types::{FeatureLevel, NodeId, OperatorKey, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
@@ -47,6 +48,8 @@ pub(super) struct Inputs {
     pub(super) discovery: DiscoveryInputs,
     /// This node's own addresses.
     pub(super) addresses: watch::Receiver<Vec<SocketAddr>>,
+    /// The operators whose permit counts.
+    pub(super) admins: Vec<OperatorKey>,
     pub(super) feature_level: FeatureLevel,
     pub(super) wall_clock: fn() -> UnixMillis,
 }
@@ -66,6 +69,8 @@ pub struct FormationTask<N: PeerDialer> {
     abandoned_births: u32,
     joining: JoinRetry,
     peer_requests: PeerRequests,
+    /// The signed form of the last permit that the planner took, for its peers.
+    permit: Option<hello::Permit>,
     waiting_for: String,
     pub(super) candidate: watch::Sender<hello::Candidate>,
     pub(super) formed: watch::Sender<Option<FormationOutcome>>,
@@ -99,6 +104,7 @@ impl<N: PeerDialer> FormationTask<N> {
             abandoned_births: 0,
             joining: JoinRetry::new(now),
             peer_requests: PeerRequests::new(),
+            permit: None,
             waiting_for,
             candidate: watch::Sender::new(candidate),
             formed: watch::Sender::new(None),
@@ -267,6 +273,7 @@ impl<N: PeerDialer> FormationTask<N> {
                 }
             }
             JobOutcome::Greeted { address, reply: Ok((key, reply)) } => {
+                let permit = reply.candidate.as_ref().and_then(|peer| peer.permit.clone());
                 match FormationCandidate::from_wire(key, reply.candidate) {
                     Ok(candidate) => self.planner.on_peer(candidate, Some(address), now),
                     Err(error) => {
@@ -274,6 +281,8 @@ impl<N: PeerDialer> FormationTask<N> {
                     }
                 }
                 self.planner.on_peer_hints(&candidate::hint_addresses(&reply.peers), now);
+                // The peer's file may name other admins, which the comparison of birth fields reports.
+                self.take_permit(permit, now).ok();
             }
             JobOutcome::Replied { from, message, replies } => {
                 self.birth.hit_fail_point(&message, "after");
@@ -291,14 +300,19 @@ impl<N: PeerDialer> FormationTask<N> {
     async fn on_request(&mut self, request: Request) -> Result<(), FormationError> {
         let now = clock();
         match request {
-            Request::Greet { candidate, hints, reply } => {
+            Request::Greet { candidate, hints, permit, reply } => {
                 if !self.is_formed() {
                     self.planner.on_peer(candidate, None, now);
                     self.planner.on_peer_hints(&hints, now);
+                    self.take_permit(permit, now).ok();
                 }
                 let GreetRequest { candidate: me, peers } = self.greeting(now);
                 // The peer may have disconnected.
                 reply.send(GreetReply { candidate: me, peers }).ok();
+            }
+            Request::Offer { permit, reply } => {
+                let taken = self.take_permit(permit, now);
+                reply.send(taken.map(|()| self.planner.offer(self.birth.record(), now))).ok();
             }
             Request::Birth { from, message, reply } => {
                 let from = identity::node_id(&from);
@@ -306,6 +320,29 @@ impl<N: PeerDialer> FormationTask<N> {
             }
         }
         Ok(())
+    }
+
+    /// Verifies a permit of an operator or a peer, and gives it to the planner.
+    fn take_permit(
+        &mut self,
+        wire: Option<hello::Permit>,
+        now: Instant,
+    ) -> Result<(), PermitError> {
+        let Some(wire) = wire.filter(|wire| self.shared_permit() != Some(wire)) else {
+            return Ok(());
+        };
+        let permit =
+            BootstrapPermit::verify(&wire, &self.birth.config().token_id, &self.inputs.admins)?;
+        let founders: Vec<_> = permit.founders.iter().map(NodeId::short).collect();
+        if self.planner.on_permit(permit, now) {
+            info!(founders = founders.join(","), "an admin has permitted the bootstrap");
+            self.permit = Some(wire);
+        }
+        Ok(())
+    }
+
+    fn shared_permit(&self) -> Option<&hello::Permit> {
+        self.permit.as_ref().filter(|_| self.planner.has_permit() && !self.is_formed())
     }
 
     fn greeting(&self, now: Instant) -> GreetRequest {
@@ -316,7 +353,8 @@ impl<N: PeerDialer> FormationTask<N> {
         };
         let peers = self.planner.announced_peers(now).take(MAX_HINTS).map(hint).collect();
         let clock_ms = (self.inputs.wall_clock)().as_millis();
-        let candidate = hello::Candidate { clock_ms, ..self.candidate.borrow().clone() };
+        let permit = self.shared_permit().cloned();
+        let candidate = hello::Candidate { clock_ms, permit, ..self.candidate.borrow().clone() };
         GreetRequest { candidate: Some(candidate), peers }
     }
 

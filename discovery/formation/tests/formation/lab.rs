@@ -378,6 +378,8 @@ impl Machine {
             expect,
             founders: founders.into_iter().map(|n| name(n).parse().unwrap()).collect(),
             birth_fields: fields,
+            window: Some(UnixMillis::default()..UnixMillis::from_millis(i64::MAX)),
+            admins: Vec::new(),
             join_only: None,
             feature_level: FeatureLevel::FIRST,
             wall_clock,

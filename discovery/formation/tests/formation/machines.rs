@@ -288,7 +288,7 @@ async fn six_candidates_wait_until_one_is_stopped_and_then_make_one_cluster() {
     sleep(SECOND * 60).await;
     for machine in 0..6 {
         let waiting_for = lab.waiting_for(machine);
-        assert!(waiting_for.starts_with("1 of 6 control-plane machines to be stopped"));
+        assert!(waiting_for.contains("6 control-plane machines are in sight"));
     }
     lab.kill(4).await;
     let cluster = lab.one_cluster(&[0, 1, 2, 3, 5], SOON).await;

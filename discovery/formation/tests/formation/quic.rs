@@ -11,7 +11,8 @@ use muster_formation::{
     self, DiscoveryInputs, Formation, FormationOutcome, FormationSettings, QuicNetwork,
 };
 use muster_messages::hello::{
-    AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, RenewReply,
+    AnchorReply, AnchorRequest, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest,
+    RenewReply,
 };
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::{Token, TokenId, TokenVerifier};
@@ -69,7 +70,7 @@ impl HelloHandler for FormationHandler {
         Ok(RenewReply::default())
     }
 
-    async fn anchor(&self, _: AuthenticatedPeer) -> Result<AnchorReply, Status> {
+    async fn anchor(&self, _: AuthenticatedPeer, _: AnchorRequest) -> Result<AnchorReply, Status> {
         Ok(AnchorReply::default())
     }
 
@@ -109,6 +110,8 @@ impl Node {
             expect: 3,
             founders: Vec::new(),
             birth_fields: BTreeMap::new(),
+            window: Some(UnixMillis::default()..UnixMillis::from_millis(i64::MAX)),
+            admins: Vec::new(),
             join_only: None,
             feature_level: FeatureLevel::FIRST,
             wall_clock: || UnixMillis::from_millis(3_000_000_000_000),

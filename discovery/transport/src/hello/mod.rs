@@ -5,13 +5,14 @@
 //! replies. [`HelloSession`] is the dialler's side.
 
 mod client;
+pub mod permit;
 mod server;
 mod session;
 pub mod validate;
 
 use muster_messages::hello::{
-    AnchorReply, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest, ProveReply,
-    RenewReply,
+    AnchorReply, AnchorRequest, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest,
+    ProveReply, RenewReply,
 };
 use muster_pki::proof::ProofTranscript;
 use muster_pki::token::{TokenId, TokenVerifier};
@@ -102,7 +103,11 @@ pub trait HelloHandler: Send + Sync + 'static {
     async fn renew(&self, caller: RpcCaller) -> Result<RenewReply, Status>;
 
     /// Returns the anchor for an operator to pin.
-    async fn anchor(&self, peer: AuthenticatedPeer) -> Result<AnchorReply, Status>;
+    async fn anchor(
+        &self,
+        peer: AuthenticatedPeer,
+        request: AnchorRequest,
+    ) -> Result<AnchorReply, Status>;
 
     /// Reports a rejection. Must not block.
     fn on_rejection(&self, rejection: PeerRejection);

@@ -169,6 +169,6 @@ impl Hello for AuthenticatingHelloServer {
         request: Request<AnchorRequest>,
     ) -> Result<Response<AnchorReply>, Status> {
         let peer = self.authenticated_peer(&request).await?;
-        self.handler.anchor(peer).await.map(Response::new)
+        self.handler.anchor(peer, request.into_inner()).await.map(Response::new)
     }
 }

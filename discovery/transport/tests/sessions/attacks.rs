@@ -162,7 +162,7 @@ async fn each_protocol_serves_its_own_calls_only() {
     assert_eq!(status.code(), Code::Unimplemented, "{status}");
     let channel = a.endpoint.channel(b.id());
     let mut hello = HelloClient::new(channel);
-    let status = hello.anchor(AnchorRequest {}).await.unwrap_err();
+    let status = hello.anchor(AnchorRequest::default()).await.unwrap_err();
     assert_eq!(status.code(), Code::Unimplemented, "{status}");
 }
 

@@ -47,7 +47,7 @@ async fn unauthenticated_peers_get_nothing() {
     let mut client = session.client();
     let refusals = [
         client.greet(greeting()).await.err(),
-        client.anchor(AnchorRequest {}).await.err(),
+        client.anchor(AnchorRequest::default()).await.err(),
         client.join(JoinRequest { candidate: Some(me()), feature_level: 1 }).await.err(),
     ];
     for refusal in refusals {

@@ -6,7 +6,7 @@ use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList, Pat
 use super::super::kind;
 use super::super::limits::{MAX_FOUNDERS, MAX_FOUNDING_OPERATORS};
 use super::table;
-use muster_types::{NodeName, OperatorKey, OperatorRole};
+use muster_types::{NodeName, OperatorKey, OperatorRole, UnixMillis};
 
 pub(super) const SAME_FOR_ALL: Patchability =
     Never("the cluster's settings are the same for every node and cannot be patched");
@@ -32,8 +32,22 @@ table! {
         .disturbs(ChangeImpact::BirthOnly)
         .birth_field()
         .doc("Names of the founders, exactly `expect` control-plane nodes.")
-        .note("Required if 2 x `expect` or more control-plane machines start before the cluster exists: they wait otherwise.")
+        .note("Without it, 2 x `expect` or more control-plane machines wait until `musterctl` chooses the founders.")
         .example("[cp-1, cp-2, cp-3]");
+
+    WINDOW_START: Option<UnixMillis> =
+        Field::required_in_section("cluster.bootstrapWindow.start", &kind::TIMESTAMP)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(ChangeImpact::BirthOnly)
+        .doc("From this time on, machines found the cluster by themselves.")
+        .note("A clock that is up to three hours behind counts as inside the window.");
+
+    WINDOW_END: Option<UnixMillis> =
+        Field::required_in_section("cluster.bootstrapWindow.end", &kind::TIMESTAMP)
+        .patchable(SAME_FOR_ALL)
+        .disturbs(ChangeImpact::BirthOnly)
+        .doc("After this time, they join or wait for `musterctl bootstrap`.")
+        .note("Without the section `bootstrapWindow`, they always do.");
 
     OPERATORS: MappingList = Field::items("cluster.operators", MAX_FOUNDING_OPERATORS)
         .not_empty("is empty: no operator could use the cluster; create a key with `musterctl init`")

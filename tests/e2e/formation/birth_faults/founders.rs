@@ -126,14 +126,23 @@ impl Founders {
         Ok(found.into_iter().filter_map(one).collect())
     }
 
-    /// Waits until all of these belong to one cluster, by their disks and by their status.
+    /// Returns true if this spare machine has been told that no admin can admit it while a founder has never run.
+    pub(crate) fn has_waited_for_a_founder(&self, name: &str) -> bool {
+        let log = std::fs::read_to_string(self.cluster.node(name).host.dir().join("musterd.log"));
+        log.is_ok_and(|log| log.contains("once every founder has run"))
+    }
+
+    /// Waits until all of these belong to one cluster, by their disks and by their status, or wait for its last founder.
     pub(crate) fn await_one_cluster(&self, names: &[String]) -> Result<ClusterId> {
         let all = format!("{names:?} to belong to one cluster");
         until(&all, HEALTHY, || {
             let clusters = self.cluster_ids_on_disk();
             // Two clusters never become one again; the next call returns the error.
             let Ok(clusters) = clusters else { return Ok(()) };
-            if names.iter().all(|name| clusters.contains_key(name)) {
+            if names
+                .iter()
+                .all(|name| clusters.contains_key(name) || self.has_waited_for_a_founder(name))
+            {
                 Ok(())
             } else {
                 Err(format!("{clusters:?}"))
@@ -142,7 +151,7 @@ impl Founders {
         .with_context(|| self.waiting_for_all(names))?;
         let clusters = self.cluster_ids_on_disk()?;
         let cluster = *clusters.values().next().context("no node belongs to a cluster")?;
-        for name in names {
+        for name in names.iter().filter(|name| clusters.contains_key(*name)) {
             until(&format!("{name} to name its cluster"), HEALTHY, || {
                 let output = self.cluster.ctl_at(name, &["status", "-o", "json"]);
                 match output.and_then(CommandOutput::json) {

@@ -138,6 +138,9 @@ fn a_machine_killed_as_it_joins_returns_and_is_a_member() {
             founders.start_armed(&[], "")?;
             founders.await_one_cluster(&founders.all_but(&[&joiner]))?;
             founders.arm(&joiner, place)?;
+            eventually("the admission", || {
+                founders.cluster.run(&format!("node admit {joiner} --no-wait"))?.success()
+            })?;
             if let Err(not_reached) = founders.await_killed(&joiner)? {
                 return Ok(Err(not_reached));
             }

@@ -81,7 +81,9 @@ fn check_settler_gone(place: &str) {
         let start = Instant::now();
         let in_it = |founders: &Founders| -> Result<bool> {
             let clusters = founders.cluster_ids_on_disk()?;
-            Ok(left.iter().all(|name| clusters.contains_key(name)))
+            Ok(left
+                .iter()
+                .all(|name| clusters.contains_key(name) || founders.has_waited_for_a_founder(name)))
         };
         while !in_it(&founders)? {
             // The other one may reach that point too.

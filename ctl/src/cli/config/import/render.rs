@@ -105,7 +105,14 @@ pub(super) fn node_files(
     let mut worker = control_plane.clone();
     worker["machine"]["type"] = "worker".into();
     for section in ["machine", "cluster"] {
-        let of_founders = ["ca", "etcd", "aggregatorCA", "secretboxEncryptionSecret", "founders"];
+        let of_founders = [
+            "ca",
+            "etcd",
+            "aggregatorCA",
+            "secretboxEncryptionSecret",
+            "founders",
+            "bootstrapWindow",
+        ];
         if let Some(fields) = worker[section].as_object_mut() {
             fields.retain(|key, _| !of_founders.contains(&key.as_str()));
         }

@@ -23,7 +23,7 @@ impl BirthModel {
             let restarted =
                 |record: &BirthRecord| Hashed::new(BirthState::restored(record.clone()));
             let machines = durable.iter().map(restarted).collect();
-            World { machines, present: world.present, sent: Vec::new(), left: world.left }
+            World { machines, sent: Vec::new(), permitted: world.permitted.clone(), ..*world }
         };
         (known || self.recovers_without_any(&all_lost()))
             && (!fingerprint_of(world).is_multiple_of(self.drain_every)

@@ -6,7 +6,8 @@
 //! during and after the handling of any event: it keeps its durable state, and its sent messages
 //! stay sent. A machine may be wiped and return as another one, with an identity without promises.
 //! Any machine may propose any set at any time while it is uncommitted; the proposal policy is not
-//! trusted here.
+//! trusted here. Outside the bootstrap window, the set must be within the permit of a context, which sees any of the
+//! sets at any time.
 
 mod drain;
 mod mutants;
@@ -14,12 +15,13 @@ mod prune;
 mod tests;
 mod walks;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use muster_transport::hello::permit::BootstrapPermit;
 use muster_types::{ClusterId, NodeId, PublicKey};
 use stateright::{Model, Property};
 
@@ -91,6 +93,8 @@ struct World {
     machines: Vec<Hashed<BirthState>>,
     /// Bit set of the machines that exist. The others were wiped, or do not exist yet.
     present: u16,
+    /// The machines that the operator's context has named.
+    permitted: BTreeSet<NodeId>,
     /// Sorted by hash.
     sent: Vec<Hashed<Envelope>>,
     left: Budget,
@@ -112,6 +116,8 @@ enum Cause {
     SettleTimeout(usize),
     /// Index into `BirthModel::plans`.
     Propose(usize),
+    /// The context sees the founders of this plan.
+    Permit(usize),
     Join(usize),
     Restart(usize),
     Wipe(usize),
@@ -141,6 +147,8 @@ enum Defect {
     KeepsItsKey,
     /// This machine counts majorities by a config that was changed after the promise.
     CountsByConfig(usize),
+    /// The context does not remember whom it has named.
+    ForgetsItsPermit,
 }
 
 /// The model of one search.
@@ -157,6 +165,8 @@ struct BirthModel {
     is_over: Arc<AtomicBool>,
     /// Number of the last ids that exist only after a machine is wiped.
     replacements: usize,
+    /// The machines are outside their bootstrap window.
+    needs_permit: bool,
     plans: Vec<Plan>,
     budget: Budget,
     /// Liveness is checked in states whose hash is a multiple of this; 0 means never.
@@ -183,6 +193,7 @@ impl BirthModel {
             deadline: None,
             is_over: Arc::default(),
             replacements: 0,
+            needs_permit: false,
             plans,
             budget,
             drain_every: 0,
@@ -238,10 +249,11 @@ impl BirthModel {
         self.ids.binary_search(id).unwrap()
     }
 
-    /// The machine concerned and its event; `None` for a restart or a wipe.
+    /// The machine concerned and its event; `None` for a restart, a wipe or a permit.
     fn event(&self, world: &World, cause: Cause) -> (usize, Option<BirthEvent>) {
         match cause {
             Cause::Restart(machine) | Cause::Wipe(machine) => (machine, None),
+            Cause::Permit(plan) => (self.plans[plan].proposer, None),
             Cause::SettleTimeout(machine) => (machine, Some(BirthEvent::SettleTimeout)),
             Cause::Deliver(at) => {
                 let Envelope { from, to, message } = &*world.sent[at].value;
@@ -345,7 +357,13 @@ impl Model for BirthModel {
         let machines =
             self.ids.iter().map(|_| Hashed::new(BirthState::restored(BirthRecord::NEW))).collect();
         let present = (1 << (self.ids.len() - self.replacements)) - 1;
-        vec![World { machines, present, sent: Vec::new(), left: self.budget }]
+        vec![World {
+            machines,
+            present,
+            permitted: BTreeSet::new(),
+            sent: Vec::new(),
+            left: self.budget,
+        }]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
@@ -373,6 +391,11 @@ impl Model for BirthModel {
             let can_propose = |plan: &usize| self.can_propose(world, &self.plans[*plan]);
             causes.extend((0..self.plans.len()).filter(can_propose).map(Cause::Propose));
         }
+        if self.needs_permit {
+            let exists =
+                |plan: &usize| self.plans[*plan].founders.iter().all(|at| world.is_present(*at));
+            causes.extend((0..self.plans.len()).filter(exists).map(Cause::Permit));
+        }
         for cause in causes {
             actions.push(Action { cause, crash_after: None });
             if world.left.crashes > 0 {
@@ -387,6 +410,8 @@ impl Model for BirthModel {
         let (machine, event) = self.event(world, action.cause);
         if let Some(event) = event {
             self.perform(&mut next, machine, event, action.crash_after);
+        } else if let Cause::Permit(plan) = action.cause {
+            self.permit(&mut next, &self.plans[plan]);
         } else if matches!(action.cause, Cause::Wipe(_)) {
             self.wipe(&mut next, machine);
         } else {
@@ -401,7 +426,7 @@ impl Model for BirthModel {
             Cause::Propose(_) => next.left.proposals -= 1,
             Cause::SettleTimeout(_) => next.left.timeouts -= 1,
             Cause::Wipe(_) => next.left.wipes -= 1,
-            Cause::Deliver(_) | Cause::Join(_) | Cause::Restart(_) => {}
+            Cause::Deliver(_) | Cause::Permit(_) | Cause::Join(_) | Cause::Restart(_) => {}
         }
         if action.crash_after.is_some() || matches!(action.cause, Cause::Restart(_)) {
             next.left.crashes -= 1;
@@ -443,10 +468,24 @@ impl BirthModel {
         self.deadline.is_some_and(is_past) && !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// True if the proposer exists, and every founder exists or existed.
+    /// True if the proposer exists, and every founder exists or existed and has the permit that it needs.
     fn can_propose(&self, world: &World, plan: &Plan) -> bool {
         let known = self.ids.len() - self.replacements + self.wiped(world);
-        world.is_present(plan.proposer) && plan.founders.iter().all(|at| *at < known)
+        let is_permitted =
+            |at: &usize| !self.needs_permit || world.permitted.contains(&self.ids[*at]);
+        world.is_present(plan.proposer)
+            && plan.founders.iter().all(|at| *at < known && is_permitted(at))
+    }
+
+    /// Lets the context name founders. Its earlier permits stay valid: machines may still hold them.
+    fn permit(&self, world: &mut World, plan: &Plan) {
+        let mut permit = BootstrapPermit::default();
+        if self.defect != Defect::ForgetsItsPermit {
+            permit.founders.clone_from(&world.permitted);
+        }
+        let seen: Vec<_> = plan.founders.iter().map(|at| self.ids[*at]).collect();
+        permit.name_founders(&seen, self.expect);
+        world.permitted.extend(permit.founders);
     }
 
     /// Number of machines that were replaced by another one.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use muster_types::NodeId;
 use stateright::HasDiscoveries;
 
-use super::tests::{Found, SPLIT, plan, search, sharing_one_founder, trace};
+use super::tests::{Found, SPLIT, halves_and_a_mixture, plan, search, sharing_one_founder, trace};
 use super::{Action, BirthModel, Budget, Cause, Defect, Plan, World};
 use crate::birth::certificate::BirthCertificate;
 use crate::birth::config::BirthQuorums;
@@ -170,6 +170,16 @@ fn counting_by_a_config_that_was_changed_since_splits() {
     let mut left = split.founders_that_abandoned(&birth);
     left.sort_unstable();
     assert_eq!(left, [0, 1]);
+}
+
+#[test]
+fn a_context_that_forgets_its_permit_splits() {
+    let budget = Budget { proposals: 2, timeouts: 0, crashes: 0, wipes: 0 };
+    let mut birth = BirthModel::new(6, halves_and_a_mixture(), budget);
+    (birth.needs_permit, birth.defect) = (true, Defect::ForgetsItsPermit);
+    let found = search("forgotten permit", birth, HasDiscoveries::AnyOf([SPLIT].into()));
+    let (_, path) = found.into_iter().find(|(what, _)| *what == SPLIT).expect("it splits");
+    assert_eq!(Split { path }.end().permitted.len(), 6);
 }
 
 /// A limit: a founder that loses its promise but keeps its key, by an old image or a copy of its

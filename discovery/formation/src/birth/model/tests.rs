@@ -155,3 +155,24 @@ fn three_machines_of_which_two_are_wiped() {
     birth.drain_every = 16;
     assert_holds("three machines, two wiped", birth);
 }
+
+/// Two halves of six machines, and a set that has some of each.
+pub(super) fn halves_and_a_mixture() -> Vec<Plan> {
+    vec![plan(0, [0, 1, 2]), plan(5, [3, 4, 5]), plan(4, [2, 3, 4])]
+}
+
+/// Without a permit, a sixth identity can split: `five_machines_of_which_one_is_wiped_can_split`.
+#[test]
+fn six_machines_with_a_permit() {
+    let mut birth = BirthModel::new(6, halves_and_a_mixture(), budget(2, 0, 1));
+    birth.needs_permit = true;
+    assert_holds("six machines, permit", birth);
+}
+
+#[test]
+fn five_machines_with_a_permit_of_which_one_is_wiped() {
+    let wiped = Budget { wipes: 1, ..budget(2, 0, 0) };
+    let mut birth = BirthModel::new(6, halves_and_a_mixture(), wiped);
+    (birth.needs_permit, birth.replacements) = (true, 1);
+    assert_holds("five machines, one wiped, permit", birth);
+}

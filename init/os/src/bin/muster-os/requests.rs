@@ -61,7 +61,12 @@ pub(crate) fn carry_out(
                 .to_owned(),
         ),
         MaintenanceAction::Wipe => {
-            machine.update_seed(|seed| (seed.must_erase, seed.former_token) = (true, None))?;
+            // A damaged state may not show that the machine was a member, so every configured one counts as such.
+            let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
+            machine.update_seed(|seed| {
+                seed.must_erase = true;
+                seed.former_token = config.as_ref().map(stored::token_id).or(seed.former_token.take());
+            })?;
             progress.phase = Phase::MustReboot("it is to be erased".to_owned());
             Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
         }
