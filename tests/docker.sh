@@ -109,6 +109,7 @@ docker cp /bin/busybox "$guest:/busybox"
 docker start "$guest" >/dev/null
 musterctl image import "$components/images/busybox.tar"
 until kubectl get serviceaccount default &>/dev/null; do sleep 1; done
+kubectl label namespace default pod-security.kubernetes.io/enforce=privileged
 kubectl run cluster-dns --image muster.internal/busybox:1 --privileged -- sleep 1d
 kubectl run node-dns --image muster.internal/busybox:1 --overrides '{"spec": {"dnsPolicy": "Default"}}' -- sleep 1d
 reach_guest() {

@@ -26,7 +26,7 @@ script lint source '' 'format, shellcheck, advisories' lint
 tests structure source '' 'layers, import cycles, links, the .proto contract' 'binary_id(=muster-structure::structure)'
 tests floods alone 'lab' 'a bounded flood of both ports' "$(e2e security floods::)"
 tests large alone 'lab newer_etcd' 'a member joins an etcd of 2 GiB' "$(e2e etcd large_member::)"
-tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients' 'real Kubernetes: workloads, drains, restore' \
+tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients last_release' 'real Kubernetes: workloads, drains, restore' \
   "$(e2e kubernetes) - $(e2e kubernetes upgrade::)"
 tests kubernetes-upgrade serial 'lab two_minors' 'four nodes, from one Kubernetes minor to the next' \
   "$(e2e kubernetes upgrade::)"

@@ -31,6 +31,7 @@ prints 'Muster OS' kubectl get node -o wide
 
 say 'a pod behind a Service, with a volume on the further disk'
 ctl image import "$repository/target/kubernetes/images/busybox.tar"
+kubectl label namespace default pod-security.kubernetes.io/enforce=privileged
 pod() {
   kubectl run "$1" --image=muster.internal/busybox:1 --restart=Never --override-type=strategic --overrides='{"spec": {
     "tolerations": [{"operator": "Exists"}], "volumes": [{"name": "data", "hostPath": {"path": "/var/mnt/data"}}],

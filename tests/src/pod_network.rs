@@ -7,7 +7,9 @@ use anyhow::{Result, ensure};
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::{WatchedObjects, WatchedResource as _};
 use muster_kubernetes::host::KubernetesHost;
-use muster_kubernetes::network::{Firewall, FirewallState, LocalNetwork, NetworkPaths, PodNetwork};
+use muster_kubernetes::network::{
+    Firewall, FirewallState, LocalNetwork, MemberAddresses, NetworkPaths, PodNetwork,
+};
 use muster_types::pod_network::PodNetworkSettings;
 use serde_json::json;
 
@@ -19,6 +21,8 @@ use crate::{Lab, LabHost};
 pub struct PodNetworkNodes {
     addresses: Vec<IpAddr>,
     objects: WatchedObjects<KubernetesNode>,
+    /// False for a cluster below feature level 6.
+    pub confines_pods: bool,
 }
 
 impl PodNetworkNodes {
@@ -31,7 +35,7 @@ impl PodNetworkNodes {
             let node = KubernetesNode::read(&json!({"spec": {"podCIDRs": subnets}}));
             ((String::new(), format!("n{number}")), node)
         });
-        Self { objects: objects.collect(), addresses }
+        Self { objects: objects.collect(), addresses, confines_pods: true }
     }
 
     fn local(&self, number: usize) -> Result<LocalNetwork> {
@@ -43,6 +47,7 @@ impl PodNetworkNodes {
                 "pods": "10.240.0.0/12", "services": "10.96.0.0/12", "dns_domain": "cluster.local",
                 "secondary": {"pods": "fd00:244::/48", "services": "fd00:96::/112"},
                 "has_bridge": true, "has_dns": false, "has_proxy": false, "routing": "auto",
+                "confines_pods": self.confines_pods,
             }))?,
             started: PodNetworkSettings::default(),
             configured: PodNetworkSettings::default(),
@@ -60,7 +65,9 @@ impl PodNetworkNodes {
     pub fn apply(&self, number: usize, host: &LabHost) -> Result<NetworkPaths> {
         inside(host, async || {
             let programs = KubernetesHost::inspect(host.dir(), host.dir());
-            let members = self.addresses.iter().copied().collect();
+            let registered = self.addresses.iter().copied().collect();
+            let members =
+                MemberAddresses { registered, gateways: Some(self.plan(number)?.gateways()) };
             let state = Firewall::default().apply(&programs, &self.local(number)?, &members).await;
             ensure!(state == FirewallState::default(), "{state:?}");
             let applied = self.plan(number)?.configure(&state)?;

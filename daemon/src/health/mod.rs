@@ -8,7 +8,7 @@ mod etcd;
 mod finding;
 pub(crate) mod inputs;
 pub(crate) mod local_inputs;
-mod network_policies;
+pub(crate) mod network_policies;
 pub mod node_status;
 pub(crate) mod port_probes;
 mod rollouts;

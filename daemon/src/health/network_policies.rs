@@ -1,8 +1,11 @@
-//! The rule of the condition that network policies are in force. Pure.
+//! The rules of the conditions that network policies and Pod Security are in force. Pure.
 
 use std::collections::BTreeSet;
 
+use muster_init::units::ProgramVersion;
 use muster_messages::operator as wire;
+use muster_state::ClusterState;
+use muster_state::feature_level::POD_CONFINEMENT;
 use muster_types::kubernetes::KUBELET;
 use muster_types::text::{sanitize, short_list};
 
@@ -10,15 +13,52 @@ use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use super::warnings::MAX_FINDINGS;
 
+/// The first version whose workers get the pods from the control plane. An older one lists them in the API.
+const FIRST_WITH_POD_STREAM: ProgramVersion = ProgramVersion { major: 0, minor: 2, patch: 0 };
+
+/// Returns the names of the workers that cannot enforce policies in a cluster that confines pods.
+pub(crate) fn older_workers(state: &ClusterState) -> Vec<String> {
+    let older = state.members().filter(|member| {
+        !member.is_control_plane() && member.version.parse() < Some(FIRST_WITH_POD_STREAM)
+    });
+    older.map(|member| member.name.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Returns the names of the nodes whose API server still admits pods without the default of Pod Security.
+pub(crate) fn without_pod_security<'a>(
+    state: &ClusterState,
+    nodes: impl Iterator<Item = &'a wire::NodeStatusReply>,
+) -> Vec<String> {
+    let is_server = |name: &str| state.find(name).is_ok_and(muster_state::Member::is_control_plane);
+    let nodes = nodes.filter(|node| node.lacks_pod_security && is_server(&node.name));
+    nodes.map(|node| node.name.clone()).collect()
+}
+
+pub(super) fn pod_security(inputs: &HealthInputs) -> RuleOutcome {
+    if inputs.state.kubernetes().is_none() {
+        return RuleOutcome::Omitted;
+    }
+    found(without_pod_security(inputs.state, inputs.answering()).iter().map(|name| {
+        let text = format!(
+            "the API server of {name} admits any pod until its restart, which waits for another ready API server \
+             and for the end of other disruptions"
+        );
+        Finding::on(name, text)
+    }))
+}
+
 /// Omits the condition with another pod network, which may enforce them itself.
 pub(super) fn unenforced(inputs: &HealthInputs) -> RuleOutcome {
     if !inputs.state.kubernetes().is_some_and(|kubernetes| kubernetes.network.has_bridge) {
         return RuleOutcome::Omitted;
     }
-    found(findings(&inputs.answering().collect::<Vec<_>>()))
+    let is_confined = inputs.state.feature_level() >= POD_CONFINEMENT;
+    let older = if is_confined { older_workers(inputs.state) } else { Vec::new() };
+    found(findings(&inputs.answering().collect::<Vec<_>>(), &older))
 }
 
-fn findings(nodes: &[&wire::NodeStatusReply]) -> Vec<Finding> {
+/// `older`: the workers that may no longer list pods.
+fn findings(nodes: &[&wire::NodeStatusReply], older: &[String]) -> Vec<Finding> {
     let reports =
         || nodes.iter().filter_map(|node| Some((&node.name, node.network_policy.as_ref()?)));
     let mut findings = Vec::new();
@@ -31,6 +71,13 @@ fn findings(nodes: &[&wire::NodeStatusReply]) -> Vec<Finding> {
         if reports().all(|(_, report)| !report.enabled) {
             let text = "policies exist, but nothing enforces them; set cluster.networkPolicy.enabled: true";
             findings.push(Finding::from(text.to_owned()).with_next("config edit"));
+        } else if !older.is_empty() {
+            let text = format!(
+                "not on {}: an older musterd cannot read the pods, so those that it runs are cut off or \
+                 unprotected; upgrade it",
+                short_list(older)
+            );
+            findings.push(Finding::from(text).with_next("members"));
         } else if !without.is_empty() {
             let text =
                 format!("not on {}: an older musterd or configuration", short_list(&without));
@@ -67,7 +114,7 @@ mod tests {
                     ..Default::default()
                 }
             });
-            let all = findings(&nodes.each_ref()).into_iter();
+            let all = findings(&nodes.each_ref(), &[]).into_iter();
             all.map(|finding| finding.text).collect::<Vec<_>>().join("|")
         };
         assert_eq!(texts([Some((0, false, "")), None]), "");

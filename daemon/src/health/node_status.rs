@@ -201,6 +201,7 @@ impl NodeStatusProvider {
             snapshots: snapshots.map(snapshots_message),
             etcd_rejection: etcd_rejection.unwrap_or_default(),
             network_policy: kubernetes.network_policy.map(policy_message),
+            lacks_pod_security: kubernetes.lacks_pod_security && self.status.confines_pods(),
             log_destinations: telemetry.log_destination_messages(),
             metrics_listener: telemetry.metrics_listener,
         }

@@ -1,4 +1,5 @@
-//! Restarts of an API server: after a restore or a recovery of etcd, and for its loopback certificate.
+//! Restarts of an API server: after a restore or a recovery of etcd, for the default of Pod Security, and for its
+//! loopback certificate.
 //!
 //! The process creates that certificate at its start, and never renews
 //! it. Older versions make it valid for a year, and then admit no pod
@@ -11,10 +12,11 @@ use muster_kubernetes::units::SupervisedUnit;
 use muster_state::ClusterState;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::rollout::SlotClaim;
+use muster_types::UnixMillis;
 use tokio::time::sleep;
 use tracing::info;
 
-use crate::health::status::StatusReader;
+use crate::health::status::{StatusReader, StatusWriter};
 use crate::process::clock;
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
@@ -33,12 +35,59 @@ const BACKDATE: Duration = Duration::from_hours(1);
 /// Delay of a restart for each control-plane node before this one. All clocks may have gone back together.
 const STAGGER: Duration = Duration::from_mins(2);
 
+/// Length of each control-plane node's turn to restart for Pod Security. It uses only the first half, so the next node has
+/// noticed the restart.
+const TURN_MILLIS: i64 = 10_000;
+
+/// Interval at which a server without the default of Pod Security is looked at.
+const POD_SECURITY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Runs until it is dropped, or the supervisor has ended.
-pub(super) async fn run(server: &SupervisedUnit, status: &StatusReader) {
+pub(super) async fn run(server: &SupervisedUnit, status: &StatusWriter) {
+    let reader = status.reader();
     tokio::select! {
-        () = follow_etcd(server, status) => {}
-        () = renew_certificate(server, status) => {}
+        () = follow_etcd(server, &reader) => {}
+        () = renew_certificate(server, &reader) => {}
+        () = enforce_pod_security(server, status) => {}
     }
+}
+
+/// Restarts a server from before the cluster confined pods: it reads its admission file only at its start. Another server
+/// must be ready meanwhile.
+async fn enforce_pod_security(server: &SupervisedUnit, status: &StatusWriter) {
+    let reader = status.reader();
+    loop {
+        sleep(POD_SECURITY_INTERVAL).await;
+        let is_healthy = server.status().borrow().health.is_healthy();
+        if !server.lacks_pod_security() {
+            if is_healthy {
+                status.set_lacks_pod_security(false);
+                return std::future::pending().await;
+            }
+            continue;
+        }
+        status.set_lacks_pod_security(true);
+        let specs = reader.get(|node| node.kubernetes.specs.clone());
+        let is_confined = specs.is_some_and(|specs| specs.borrow().network.confines_pods);
+        let Some(group) = reader.group().filter(|_| is_confined && is_healthy) else { continue };
+        let state = group.state();
+        let nodes = state.control_plane_ids();
+        if is_turn(nodes.range(..group.me()).count(), nodes.len(), clock::now_millis())
+            && state.may_disrupt(SlotClaim::Rollout { node: group.me() }).is_ok()
+            && server.is_replaceable()
+        {
+            info!("restarting the API server for the default of Pod Security");
+            if server.supervisor.restart().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// `rank`: the number of control-plane nodes before this one, of `count`.
+fn is_turn(rank: usize, count: usize, now: UnixMillis) -> bool {
+    let halves = usize::try_from(now.as_millis() / (TURN_MILLIS / 2)).unwrap_or_default();
+    halves % (2 * count.max(1)) == 2 * rank
 }
 
 /// Restarts the server once this node's etcd serves another history. Its caches have the former one.
@@ -105,6 +154,17 @@ mod tests {
         let started = SystemTime::UNIX_EPOCH;
         let first_day = |rank| (0..365).find(|day| is_due(started, rank, started + DAY * *day));
         assert_eq!([0, 1, 6, 59].map(first_day), [330, 331, 336, 359].map(Some));
+    }
+
+    #[test]
+    fn the_turns_of_control_plane_nodes_are_apart() {
+        let owner = |second: i64| {
+            (0..3).find(|rank| is_turn(*rank, 3, UnixMillis::from_millis(second * 1000)))
+        };
+        assert_eq!(
+            [0, 4, 5, 10, 19, 24, 30].map(owner),
+            [Some(0), Some(0), None, Some(1), None, Some(2), Some(0)]
+        );
     }
 
     #[test]

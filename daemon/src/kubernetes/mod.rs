@@ -9,10 +9,12 @@ mod images;
 mod kubelet_restart;
 pub mod manifest_files;
 mod manifests;
+mod metadata_filter;
 mod network;
 mod network_policy;
 mod nodes;
 mod pod_network;
+pub(crate) mod policy_pods;
 mod revoked;
 mod saved_spec;
 mod secondary_address;
@@ -135,7 +137,9 @@ impl KubernetesController {
         controllers.spawn("kubernetes-spec", follow);
         self.start_controllers(&shared, &mut controllers);
         let (Shared { host, specs, nodes, .. }, status) = (&shared, self.status.clone());
-        network_policy::start(host, specs, nodes, status, &mut controllers).await;
+        metadata_filter::start(host, specs, status.clone(), &mut controllers).await;
+        let node = Arc::clone(&self.node_calls.status);
+        network_policy::start(host, specs, nodes, (node, status), &mut controllers).await;
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
         let runtime = self.start_runtime(&shared.host, &mut controllers);
         self.status.set_kubernetes_specs(shared.specs.clone());
@@ -381,13 +385,13 @@ impl KubernetesController {
                 status: self.status.clone(),
             };
             supervisors.spawn(name.as_str(), supervisor.run(stop.clone()));
-            let node_calls = Arc::clone(&self.node_calls);
+            let (node_calls, status) = (Arc::clone(&self.node_calls), self.status.clone());
             controllers.spawn(name.as_str(), async move {
                 tokio::select! {
                     _ = controller.run(&unit) => {}
                     () = unit.monitor(&nodes) => {}
                     () = Box::pin(kubelet_restart::run(&unit, &node_calls)), if name.as_str() == KUBELET => {}
-                    () = api_server_restart::run(&unit, &node_calls.status.status), if name.as_str() == API_SERVER => {}
+                    () = Box::pin(api_server_restart::run(&unit, &status)), if name.as_str() == API_SERVER => {}
                 }
             });
         }

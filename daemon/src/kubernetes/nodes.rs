@@ -11,8 +11,11 @@ use muster_config::{ClusterConfig, NodeTaint, is_kubernetes_label};
 use muster_kubernetes::api::node_extras::{NodeExtras, Taint};
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH};
 use muster_kubernetes::api::watch::WatchCache;
-use muster_kubernetes::api::{ApiError, KubernetesApiClient, WriteVerb, conditions, drain, rbac};
+use muster_kubernetes::api::{
+    ApiError, KubernetesApiClient, WriteVerb, conditions, drain, pod_security, rbac,
+};
 use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
+use muster_state::feature_level::POD_CONFINEMENT;
 use muster_state::rollout::Disruption;
 use muster_state::rotation::RotatedKey;
 use muster_state::{ClusterState, Member};
@@ -45,7 +48,8 @@ pub(super) async fn run(
 ) {
     let (mut changes, mut nodes) = (group.watch_state(), nodes.subscribe());
     let inputs = |state: &ClusterState| {
-        (state.config_version(), state.removed().len(), draining(state), state.rotation().is_some())
+        let (is_rotating, level) = (state.rotation().is_some(), state.feature_level());
+        (state.config_version(), state.removed().len(), draining(state), is_rotating, level)
     };
     let mut failures = 0;
     loop {
@@ -118,10 +122,18 @@ fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> Desire
     }
 }
 
-fn enforces_policies(state: &ClusterState, config: &ClusterConfig) -> bool {
-    state
-        .kubernetes()
-        .is_some_and(|agreed| agreed.network.enforces_policies(config.network_policy()))
+/// Keeps the objects that decide who may do what. They follow the feature level alone: a worker can claim any version.
+async fn keep_rights(
+    state: &ClusterState,
+    config: &ClusterConfig,
+    client: &mut KubernetesApiClient,
+) -> Result<(), ApiError> {
+    let is_confined = state.feature_level() >= POD_CONFINEMENT;
+    let is_enforced = (state.kubernetes_network())
+        .is_some_and(|network| network.enforces_policies(config.network_policy()));
+    let granted = rbac::grant_policy_reads(client, is_enforced, !is_confined).await;
+    rbac::apply(client).await?;
+    pod_security::exempt_restored(client).await.and(granted)
 }
 
 /// Makes one pass. Returns false if the conditions of a Node may need another one.
@@ -150,8 +162,8 @@ async fn reconcile(
             .rev()
             .any(|revision| revision.files.values().any(|text| text.contains(label)))
     };
-    let mut result = rbac::apply(client).await.and(withdraw_authorities(&state, client).await);
-    result = result.and(rbac::grant_policy_reads(client, enforces_policies(&state, &config)).await);
+    let mut result = keep_rights(&state, &config, client).await;
+    result = result.and(withdraw_authorities(&state, client).await);
     let (holders, drains) =
         (draining(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
     let mut is_final = holders.values().all(|holder| drains.get(holder) == Some(&None));

@@ -1,7 +1,7 @@
 //! Controller of this node's pod network and of kube-proxy's rules. It restores whatever something else has removed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::WatchedObjects;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::network::{
-    Firewall, FirewallState, LocalNetwork, PodNetwork, ProxyRules, ProxyWatchdog,
+    Firewall, FirewallState, LocalNetwork, MemberAddresses, PodNetwork, ProxyRules, ProxyWatchdog,
 };
 use muster_kubernetes::preflight::secondary_address;
 use muster_kubernetes::spec::SpecReceiver;
@@ -44,7 +44,7 @@ pub(super) struct PodNetworkController {
 #[derive(Default)]
 struct Applied {
     firewall: Firewall,
-    filtered_for: Option<(LocalNetwork, BTreeSet<IpAddr>)>,
+    filtered_for: Option<(LocalNetwork, MemberAddresses)>,
     filter: FirewallState,
     plan: Option<PodNetwork>,
     unrouted: BTreeMap<String, String>,
@@ -65,14 +65,15 @@ impl PodNetworkController {
             let started = self.status.reader().get(|node| node.kubernetes.started_pod_network);
             let local = LocalNetwork::new(&self.specs.borrow_and_update(), started);
             let trust = Arc::clone(&self.trust.borrow_and_update());
+            let plan = self.plan(&local, &trust);
             if local.cluster.has_bridge {
-                self.keep_filter(&local, &trust, &mut applied).await;
+                self.keep_filter(&local, &trust, plan.as_ref(), &mut applied).await;
                 was_flushed |= std::mem::take(&mut applied.filter.was_flushed);
             }
             if local.cluster.has_proxy && (is_repair || watchdog.expects_rules()) {
                 self.keep_proxy(&local, &mut watchdog, std::mem::take(&mut was_flushed)).await;
             }
-            self.keep_routes(&local, &trust, &mut applied).await;
+            self.keep_routes(plan, &mut applied).await;
             if local.cluster.has_bridge {
                 let problem =
                     problem(&local, &applied).map(|why| format!("the pod network: {why}"));
@@ -90,26 +91,33 @@ impl PodNetworkController {
         }
     }
 
-    async fn keep_filter(&self, local: &LocalNetwork, trust: &ClusterTrust, applied: &mut Applied) {
-        let members = trust.directory.values().flat_map(|peer| &peer.addresses);
-        let inputs = (local.clone(), members.map(SocketAddr::ip).collect());
+    /// Returns `None` until the Nodes are known.
+    fn plan(&mut self, local: &LocalNetwork, trust: &ClusterTrust) -> Option<PodNetwork> {
+        let members = (trust.directory.values())
+            .filter_map(|peer| Some((peer.name.as_str(), peer.addresses.first()?.ip())));
+        (self.nodes.borrow_and_update().as_ref())
+            .map(|nodes| PodNetwork::plan_for(local.clone(), nodes, &members.collect()))
+    }
+
+    async fn keep_filter(
+        &self,
+        local: &LocalNetwork,
+        trust: &ClusterTrust,
+        plan: Option<&PodNetwork>,
+        applied: &mut Applied,
+    ) {
+        let registered = trust.directory.values().flat_map(|peer| &peer.addresses);
+        let registered = registered.map(SocketAddr::ip).collect();
+        let members = MemberAddresses { registered, gateways: plan.map(PodNetwork::gateways) };
+        let inputs = (local.clone(), members);
         if applied.filtered_for.as_ref() != Some(&inputs) {
             applied.filter = applied.firewall.apply(&self.host, local, &inputs.1).await;
             applied.filtered_for = Some(inputs);
         }
     }
 
-    /// Until the Nodes are known, the routes of an earlier process stay.
-    async fn keep_routes(
-        &mut self,
-        local: &LocalNetwork,
-        trust: &ClusterTrust,
-        applied: &mut Applied,
-    ) {
-        let members = (trust.directory.values())
-            .filter_map(|peer| Some((peer.name.as_str(), peer.addresses.first()?.ip())));
-        let plan = (self.nodes.borrow_and_update().as_ref())
-            .map(|nodes| PodNetwork::plan_for(local.clone(), nodes, &members.collect()));
+    /// Without a plan, the routes of an earlier process stay.
+    async fn keep_routes(&self, plan: Option<PodNetwork>, applied: &mut Applied) {
         let Some(plan) = plan.filter(|plan| applied.plan.as_ref() != Some(plan)) else { return };
         match plan.apply_with(&self.host, &applied.filter).await {
             Ok(network) => {

@@ -171,7 +171,7 @@ impl SpecSource {
             |keys: &NodeKeys| keys.leaves.values().any(|(_, leaf)| leaf.is_due(clock::now()));
         let known =
             self.keys.borrow().clone().filter(|keys| names == self.issued_for && !is_due(keys));
-        let NodeKeys { network, keys, .. } = if let Some(keys) = known {
+        let NodeKeys { mut network, keys, .. } = if let Some(keys) = known {
             keys
         } else {
             let mut keys = match self.node.role {
@@ -196,6 +196,8 @@ impl SpecSource {
             keys
         };
         address_problem(&network, address).map_or(Ok(()), Err)?;
+        // The level may have risen since the certificates came with the networks.
+        network.confines_pods |= self.node.status.confines_pods();
         // Without it the first family still works. The pod network reports that.
         let preferred: Vec<_> =
             self.preference.address.into_iter().chain(self.secondary_address).collect();

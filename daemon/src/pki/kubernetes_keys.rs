@@ -149,7 +149,7 @@ impl<'a> KubernetesCertificateIssuer<'a> {
     pub fn join(&self, key: &SubjectKey) -> Result<JoinKubernetesReply, String> {
         let issue = |profile| self.issue(&profile, key).map(|leaf| leaf.chain[0].to_vec());
         Ok(JoinKubernetesReply {
-            network: encode(&self.parameters.network),
+            network: encode(&self.state.kubernetes_network().ok_or(NOT_ENABLED)?),
             authority: self.authorities.kubernetes.certificate().to_vec(),
             other_authorities: self.state.trusted(AuthorityKind::Kubernetes)[1..]
                 .iter()

@@ -50,6 +50,9 @@ pub const ETCD_RESTORE: FeatureLevel = FeatureLevel(5);
 /// The level from which a new cluster enforces network policies.
 pub const NETWORK_POLICIES: FeatureLevel = FeatureLevel(5);
 
+/// The level from which pods are confined by default, and workers cannot list them.
+pub const POD_CONFINEMENT: FeatureLevel = FeatureLevel(6);
+
 /// The level of archives of images that every node keeps.
 const IMAGE_ARCHIVES: FeatureLevel = FeatureLevel(3);
 

@@ -270,6 +270,7 @@ pub fn enable_kubernetes(pods: &str, node: u8) -> Command {
         has_dns: true,
         has_proxy: true,
         has_policies_by_default: false,
+        confines_pods: false,
         secondary: None,
     };
     let encryption_key = format!("{}=", "E".repeat(43)).parse().expect("a key");

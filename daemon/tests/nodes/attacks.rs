@@ -15,7 +15,7 @@ use muster_messages::node::{
     DisruptRequest, FetchAuditRequest, FetchConfigRequest, FetchReleaseChunkRequest,
     ForwardRequest, HistoryMark, JoinKubernetesRequest, LeaseAddressRequest, ProposeRequest,
     RaftMessage, ReadIndexRequest, RecordEventRequest, ReportRequest, RequestSlotRequest,
-    SnapshotChunk, WatchRequest,
+    SnapshotChunk, WatchPodsRequest, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -55,6 +55,7 @@ const NODE: &[(&str, bool)] = &[
     ("DescribeRelease", true),
     ("FetchReleaseChunk", true),
     ("JoinKubernetes", true),
+    ("WatchPods", true),
     ("RecordEvent", true),
 ];
 
@@ -149,6 +150,7 @@ macro_rules! call_node {
                 .join_kubernetes(within(LIMIT, JoinKubernetesRequest::default()))
                 .await
                 .map(drop),
+            "WatchPods" => client.watch_pods(within(LIMIT, WatchPodsRequest {})).await.map(drop),
             "RecordEvent" => {
                 client.record_event(within(LIMIT, RecordEventRequest::default())).await.map(drop)
             }

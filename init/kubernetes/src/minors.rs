@@ -20,6 +20,11 @@ pub(crate) const SHUTDOWN_RETRY_AFTER: KubernetesFeature = AddedIn(23);
 /// kubelet's client for CRI v1, the only version that containerd 2 serves (KEP-2040).
 pub(crate) const CRI_V1: KubernetesFeature = AddedIn(23);
 
+/// The admission plugin `PodSecurity` without a feature gate (KEP-2579).
+pub(crate) const POD_SECURITY: KubernetesFeature = AddedIn(23);
+/// Version `v1` of its configuration (KEP-2579).
+pub(crate) const POD_SECURITY_CONFIG_V1: KubernetesFeature = AddedIn(25);
+
 /// kubelet and kube-proxy may be three minor versions behind the API server, instead of two (KEP-3935).
 pub(crate) const SKEW_OF_THREE: KubernetesFeature = AddedIn(25);
 

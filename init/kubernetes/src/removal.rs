@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::host::{CNI_CONFIG, DNS_ZONE_FILE, KubernetesHost, RUN_DIR, failed};
-use crate::network::TUNNEL_TABLE;
-use crate::policy::{POLICY_SCRIPT, POLICY_TABLE, PolicyTable};
+use crate::network::{MEMBERS_TABLE, METADATA_TABLE, TUNNEL_TABLE};
+use crate::policy::{PolicyTable, TABLES};
 use crate::program;
 use crate::spec::NodeSpec;
 use crate::units;
@@ -15,10 +15,13 @@ use crate::units;
 /// clears what fails.
 pub fn remove_filters() {
     crate::network::delete_tunnel().ok();
-    for table in [POLICY_TABLE, ["inet", TUNNEL_TABLE]] {
+    let others = [TUNNEL_TABLE, MEMBERS_TABLE, METADATA_TABLE].map(|name| ["inet", name]);
+    for table in TABLES.map(|table| table.name).into_iter().chain(others) {
         Command::new("nft").args(["delete", "table"]).args(table).output().ok();
     }
-    std::fs::remove_file(POLICY_SCRIPT).ok();
+    for table in TABLES {
+        std::fs::remove_file(table.script_file).ok();
+    }
 }
 
 /// Kills the containers, whose pods are replaced on other nodes, and deletes the keys. The units have ended.
@@ -37,7 +40,9 @@ pub async fn clean_up(host: &KubernetesHost, spec: &NodeSpec) -> Vec<io::Error> 
     }));
     // The containers of another runtime still need their policies.
     if host.cri_socket.is_none() {
-        errors.extend(PolicyTable::new(host).remove().await.err());
+        for table in TABLES {
+            errors.extend(PolicyTable::new(host, table).remove().await.err());
+        }
     }
     // Another node will get its subnet.
     tokio::fs::remove_file(host.cni_config_dir().join(CNI_CONFIG)).await.ok();

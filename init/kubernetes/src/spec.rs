@@ -179,6 +179,7 @@ impl NodeSpec {
             has_dns: true,
             has_proxy: true,
             has_policies_by_default: false,
+            confines_pods: false,
             secondary: None,
         };
         let (name, address) = ("cp-1".parse().expect("a name"), [10, 0, 0, 1].into());

@@ -29,6 +29,7 @@ use muster_config::HostConfig;
 use muster_types::NodeName;
 
 use self::document::ReadFile;
+pub use self::firewall::pod_metadata_filter;
 pub use self::http::MetadataUrl;
 use self::kind::Dmi;
 pub use self::kind::Platform;
@@ -125,6 +126,11 @@ pub fn name() -> Option<String> {
 /// Returns true on a platform whose network drops packets with the addresses of pods.
 pub fn is_cloud() -> bool {
     PlatformState::read().is_some_and(|state| state.platform.is_cloud())
+}
+
+/// Returns true if the firmware names a cloud with a metadata service. It works on any system.
+pub fn has_cloud_firmware() -> bool {
+    Dmi::read().platform().is_cloud()
 }
 
 /// Returns the labels that the platform gives to the Node in Kubernetes; none on another system.

@@ -190,6 +190,7 @@ mod tests {
                 has_dns,
                 has_proxy: true,
                 has_policies_by_default: false,
+                confines_pods: false,
             };
             let config = with(&format!("stubDomains: {{{domain}: {{servers: [192.0.2.1]}}}}"));
             config.unwrap().check_additions(&ClusterConfig::default(), Some(&network))

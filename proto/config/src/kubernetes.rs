@@ -58,6 +58,7 @@ impl KubernetesConfig {
                 has_dns: !document.get(&file::DNS_DISABLED),
                 has_proxy: !document.get(&file::PROXY_DISABLED),
                 has_policies_by_default: false,
+                confines_pods: false,
             },
             encryption_key: document.get(&file::ENCRYPTION_KEY),
         })
@@ -446,6 +447,7 @@ mod tests {
             has_dns: true,
             has_proxy: true,
             has_policies_by_default: false,
+            confines_pods: false,
         };
         let check = |unit: &str, flags: &str, network: &ClusterNetwork| {
             let section = if unit == "kubelet" { "machine" } else { "cluster" };

@@ -226,6 +226,10 @@ pub struct ClusterNetwork {
     /// Network policies are enforced unless the configuration says otherwise. Only a new cluster has it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_policies_by_default: bool,
+    /// The defaults of feature level 6 hold: Pod Security, network policies, the narrow rules in the host's firewall,
+    /// and no metadata service for pods. It follows from the level, so the replicated state never has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confines_pods: bool,
     /// The subnets of the other address family, with dual stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secondary: Option<SecondarySubnets>,
@@ -254,7 +258,7 @@ impl ClusterNetwork {
 
     /// Returns true if Muster enforces network policies with this value of `cluster.networkPolicy.enabled`.
     pub fn enforces_policies(&self, setting: Option<bool>) -> bool {
-        self.has_bridge && setting.unwrap_or(self.has_policies_by_default)
+        self.has_bridge && setting.unwrap_or(self.has_policies_by_default || self.confines_pods)
     }
 
     /// Returns true if it has IPv6, alone or next to IPv4.

@@ -31,6 +31,7 @@ pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
         has_dns: true,
         has_proxy: true,
         has_policies_by_default: false,
+        confines_pods: false,
     };
     let anonymous = || anyhow::Ok(ResidentMemory::of(std::process::id())?.anonymous);
     // All stay, so that none gets the memory of another.

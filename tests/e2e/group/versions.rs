@@ -99,7 +99,10 @@ pub(super) fn finish_with(cluster: &LabCluster, confirmed_level: u32) -> Result<
     let address = cluster.node("cp-1").host.address();
     eventually("an answer to the raise", || {
         inside(&cluster.operator, || async {
-            let request = FinishUpgradeRequest { confirmed_level: Some(confirmed_level) };
+            let request = FinishUpgradeRequest {
+                confirmed_level: Some(confirmed_level),
+                ..Default::default()
+            };
             match credentials.connect(address).await?.finish_upgrade(request).await {
                 Err(status) if status.code() != Code::FailedPrecondition => Err(status.into()),
                 answer => Ok(answer.err().map(|status| status.message().to_owned())),

@@ -12,6 +12,7 @@ mod images;
 mod kubeadm;
 mod kubectl;
 mod kubelet_certificate;
+mod last_release;
 mod lifecycle;
 mod machine;
 mod manifests;

@@ -51,6 +51,10 @@ fn nodes_in_three_subnets_serve_a_deployment_by_name_and_repair_their_networks()
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
         kubectl.run("cordon cp-1")?.success()?;
+        // For the host port.
+        kubectl
+            .run("label namespace default pod-security.kubernetes.io/enforce=privileged")?
+            .success()?;
         eventually("the workload", || kubectl.run("apply -f web.yaml")?.success())?;
         kubectl.run(HOST_PORT)?.success()?;
         eventually("its pods", || kubectl.run("rollout status deployment web")?.success())?;

@@ -1,6 +1,6 @@
 //! Routes, the tunnel and the packet filter in network namespaces, without a cluster.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -127,4 +127,39 @@ fn only_members_reach_the_tunnel() {
         ensure!(senders == ["n1"], "{senders:?}");
         Ok(())
     });
+}
+
+#[test]
+fn a_firewall_is_opened_towards_pods_for_members_and_replies_but_not_for_a_neighbour() {
+    let nftables = "nft 'table inet host { chain out { type filter hook forward priority 0; policy drop; }; }'";
+    for firewall in ["iptables -P FORWARD DROP", nftables] {
+        scenario("firewall-sources", |lab| {
+            let (_router, hosts) = hosts(lab, [1, 1, 1])?;
+            let [node, member, neighbour] = &hosts[..] else { unreachable!() };
+            let mut nodes = PodNetworkNodes::new(vec![node.ip(), member.ip()]);
+            node.script(firewall)?;
+            neighbour.script(&format!("ip route add 10.240.0.0/24 via {}", node.ip()))?;
+            nodes.confines_pods = false;
+            nodes.apply(0, node)?;
+            nodes.apply(1, member)?;
+            let (pod, other_pod) = (lab.pod(node, 0)?, lab.pod(member, 1)?);
+            let listen = |host| inside(host, async || Ok(TcpListener::bind("0.0.0.0:80")?));
+            let _servers = (listen(&pod)?, listen(neighbour)?);
+            let connects = |from, to: IpAddr| {
+                let limit = Duration::from_secs(2);
+                inside(from, async || {
+                    Ok(TcpStream::connect_timeout(&(to, 80).into(), limit).is_ok())
+                })
+            };
+            let address = IpAddr::from([10, 240, 0, 2]);
+            ensure!(connects(neighbour, address)?, "the rule from before level 6 is missing");
+            nodes.confines_pods = true;
+            nodes.apply(0, node)?;
+            ensure!(!connects(neighbour, address)?, "{firewall}: a neighbour reaches a pod");
+            for (from, to) in [(member, address), (&other_pod, address), (&pod, neighbour.ip())] {
+                ensure!(connects(from, to)?, "{firewall}: {} does not reach {to}", from.name());
+            }
+            Ok(())
+        });
+    }
 }

@@ -11,10 +11,10 @@ use muster_messages::node::{
     ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
     FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
-    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest,
+    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, PodChanges,
     PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
     RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
-    RequestSlotRequest, SnapshotChunk, WatchRequest,
+    RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;
@@ -34,6 +34,7 @@ type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl Node for EchoService {
     type WatchStream = Streamed<ClusterView>;
+    type WatchPodsStream = Streamed<PodChanges>;
     type ForwardStream = Streamed<ForwardReply>;
 
     async fn append_entries(
@@ -155,6 +156,13 @@ impl Node for EchoService {
         &self,
         _: Request<JoinKubernetesRequest>,
     ) -> Result<Response<JoinKubernetesReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn watch_pods(
+        &self,
+        _: Request<WatchPodsRequest>,
+    ) -> Result<Response<Self::WatchPodsStream>, Status> {
         Err(Status::unimplemented(""))
     }
 

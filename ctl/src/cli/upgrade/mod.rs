@@ -1,5 +1,6 @@
 //! `upgrade`: a rollout of a release, and the last step afterwards.
 
+mod finish;
 mod image;
 mod preflight;
 
@@ -8,16 +9,14 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use muster_messages::operator::disruption::{Kind, Reboot, Upgrade as ToRelease};
-use muster_messages::operator::{FeatureLevels, FinishUpgradeReply, FinishUpgradeRequest};
-use serde::Serialize;
 
+use self::finish::Finish;
 use self::image::ImageOptions;
-use super::confirm::confirm;
 use super::failure::CommandFailure;
 use super::parse;
 use super::rollout::{DrainPolicy, Start};
-use crate::client::{ApiClient, CallIdempotency};
-use crate::output::{Printer, Render};
+use crate::client::ApiClient;
+use crate::output::Printer;
 
 /// Upgrade nodes to a release, one after the other; a node on which it fails returns to the last good one
 #[derive(Debug, Args)]
@@ -132,15 +131,6 @@ enum UpgradeCommand {
     Finish(Finish),
 }
 
-/// Enable the features of a new version, once every control-plane node runs it
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  musterctl upgrade finish")]
-pub(crate) struct Finish {
-    /// Do it without a question
-    #[arg(long)]
-    yes: bool,
-}
-
 impl Upgrade {
     /// Returns true if `--node` applies: it selects the nodes to upgrade.
     pub(crate) fn takes_node(&self) -> bool {
@@ -169,53 +159,6 @@ impl Upgrade {
                     .run(Kind::Upgrade(ToRelease { version, kubernetes, ..upgrade }), api, out)
                     .await
             }
-        }
-    }
-}
-
-impl Finish {
-    async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let Self { yes } = self;
-        let what = "finish the upgrade";
-        let before = api.fetch_version(what).await?.feature_levels.unwrap_or_default();
-        let mut confirmed = before.current;
-        if before.newest > before.current && before.behind.is_empty() {
-            let question = format!(
-                "Enable feature level {} for good? Then no control-plane node can return to an older \
-                 version.",
-                before.newest
-            );
-            confirm(yes, "no control-plane node can go back afterwards", &question)?;
-            confirmed = before.newest;
-        }
-        let message = FinishUpgradeRequest { confirmed_level: (!yes).then_some(confirmed) };
-        let FinishUpgradeReply { feature_levels } = api
-            .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
-                client.finish_upgrade(request).await
-            })
-            .await?;
-        let FeatureLevels { current, .. } = feature_levels.unwrap_or_default();
-        Ok(out.show(&Finished { feature_level: current, raised: current > before.current })?)
-    }
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Finished {
-    feature_level: u32,
-    raised: bool,
-}
-
-impl Render for Finished {
-    fn prose(&self) -> String {
-        let Self { feature_level, raised } = self;
-        if *raised {
-            format!("The cluster now uses feature level {feature_level}.")
-        } else {
-            format!(
-                "Nothing to do: the cluster uses feature level {feature_level}, the highest that its \
-                 control-plane nodes support."
-            )
         }
     }
 }

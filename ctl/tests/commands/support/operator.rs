@@ -123,7 +123,10 @@ impl Operator for ScriptedOperator {
             return Err(Status::failed_precondition("feature level 2 needs a newer musterd"));
         }
         levels.current = levels.newest;
-        Ok(Response::new(wire::FinishUpgradeReply { feature_levels: Some(levels.clone()) }))
+        Ok(Response::new(wire::FinishUpgradeReply {
+            feature_levels: Some(levels.clone()),
+            ..Default::default()
+        }))
     }
 
     async fn members(&self, request: Request<wire::MembersRequest>) -> Reply<MembersReply> {

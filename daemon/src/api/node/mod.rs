@@ -23,10 +23,10 @@ use muster_messages::node::{
     FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
     FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
     JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, NotLeader,
-    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
-    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
-    RequestSlotRequest, SnapshotChunk, WatchRequest, check_quorum_reply, propose_reply,
-    read_index_reply,
+    PodChanges, PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
+    ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
+    RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
+    check_quorum_reply, propose_reply, read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
@@ -42,6 +42,7 @@ use view_stream::{ViewCache, Watcher, while_in_group};
 
 use super::hello::{redirect_for, token_validity};
 use crate::health::node_status::NodeStatusProvider;
+use crate::kubernetes::policy_pods;
 use crate::machine::calls::NodeCalls;
 use crate::process::clock;
 use crate::raft::codec::{decode, encode};
@@ -58,7 +59,7 @@ use muster_storage::MAX_SNAPSHOT;
 const REPORT_BURST: u32 = 10;
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Maximum number of view streams of one member. A member needs one. Streams of its earlier
+/// Maximum number of streams of one member. It needs one for views, and one for pods. Streams of its earlier
 /// processes end when their sessions are found dead.
 const MAX_STREAMS: usize = 8;
 
@@ -76,6 +77,7 @@ enum LimitedCall {
     FetchAudit,
     RequestSlot,
     JoinKubernetes,
+    WatchPods,
     RecordEvent,
 }
 
@@ -104,7 +106,7 @@ impl NodeService {
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
-                6 * muster_state::limits::MAX_MEMBERS,
+                7 * muster_state::limits::MAX_MEMBERS,
             ))),
             stream_limiter: ConcurrencyLimiter::per_key(MAX_STREAMS),
             view_cache: Arc::default(),
@@ -441,6 +443,28 @@ impl Node for NodeService {
         let node = RpcCaller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::JoinKubernetes)?;
         kubernetes::join(&self.group().await?, node, request.get_ref()).await.map(Response::new)
+    }
+
+    type WatchPodsStream = ReplyStream<PodChanges>;
+
+    async fn watch_pods(
+        &self,
+        request: Request<WatchPodsRequest>,
+    ) -> Result<Response<Self::WatchPodsStream>, Status> {
+        let node = RpcCaller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::WatchPods)?;
+        let permit = self
+            .stream_limiter
+            .try_acquire(node)
+            .ok_or_else(|| Status::resource_exhausted("too many watch streams of this member"))?;
+        let pods = self.node_status.status.get(|own| own.kubernetes.pod_feed.subscribe());
+        let pods = pods.ok_or_else(|| {
+            Status::unavailable("the control plane cannot read them from the API")
+        })?;
+        Ok(Response::new(Box::pin(policy_pods::messages(pods).map(move |message| {
+            let _held = &permit;
+            Ok(message)
+        }))))
     }
 
     async fn record_event(

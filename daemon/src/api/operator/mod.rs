@@ -16,6 +16,7 @@ mod etcd_majority;
 mod etcd_restore;
 mod fan_out;
 mod files;
+mod finish_upgrade;
 mod floating_check;
 mod forward;
 #[cfg(test)]
@@ -26,6 +27,7 @@ mod kubernetes;
 mod kubernetes_status;
 mod kubernetes_upgrade;
 mod last_lines;
+mod level_changes;
 mod machine;
 mod manifests;
 mod measured;

@@ -9,13 +9,11 @@ use muster_types::{NodeId, OperatorKey};
 use tonic::Status;
 
 use super::OperatorContext;
-use super::context::{CallContext, refusal_status};
+use super::context::CallContext;
 use crate::health::blocked_ports::probing_workers;
 use crate::health::conditions;
 use crate::health::inputs::InputCost;
 use crate::process::clock;
-use muster_state::Command;
-use muster_state::command::RaiseFeatureLevel;
 use muster_state::rollout::RolloutPhase;
 use muster_state::view::feature_levels;
 
@@ -37,36 +35,6 @@ impl OperatorContext {
             feature_levels,
             machine_authorities: self.group.state().machine_authorities(),
         })
-    }
-
-    pub(super) async fn finish_upgrade(
-        &self,
-        caller: &CallContext,
-        request: wire::FinishUpgradeRequest,
-    ) -> Result<wire::FinishUpgradeReply, Status> {
-        let state = self.before_change().await?;
-        let level = state.newest_feature_level();
-        if level > state.feature_level() {
-            if let Some(rollout) =
-                state.open_rollouts().find(|rollout| rollout.disruption.is_switch())
-            {
-                return Err(Status::failed_precondition(format!(
-                    "rollout {} is not over, and its nodes must be able to fall back; see `musterctl rollout status`",
-                    rollout.id
-                )));
-            }
-            if request.confirmed_level.is_some_and(|confirmed| confirmed < u32::from(level)) {
-                state.check_support(level).map_err(refusal_status)?;
-                return Err(Status::failed_precondition(format!(
-                    "feature level {level} has just become available, and was not confirmed; run \
-                     `musterctl upgrade finish` again"
-                )));
-            }
-            let raise = RaiseFeatureLevel { level, by: caller.actor };
-            self.propose(Command::RaiseFeatureLevel(raise)).await?;
-        }
-        let feature_levels = Some(feature_levels(&*self.current().await?));
-        Ok(wire::FinishUpgradeReply { feature_levels })
     }
 
     pub(super) async fn status(

@@ -385,6 +385,14 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: crate::health::network_policies::unenforced,
     },
     Condition {
+        id: "pod-security",
+        name: "no API server awaits its Pod Security default",
+        severity: Warning,
+        cost: Status,
+        next: "service restart kube-apiserver -n NODE",
+        rule: crate::health::network_policies::pod_security,
+    },
+    Condition {
         id: "nodes-schedulable",
         name: "every node takes pods",
         severity: Warning,

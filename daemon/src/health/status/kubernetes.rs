@@ -10,17 +10,18 @@ use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsCounters;
 use muster_kubernetes::network::NetworkPaths;
-use muster_kubernetes::policy::PolicyStatus;
+use muster_kubernetes::policy::{PodFeed, PolicyStatus};
 use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
+use muster_state::feature_level::POD_CONFINEMENT;
 use muster_types::UnitDocuments;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeId, NodeName, UnixMillis};
 use tracing::{info, warn};
 
-use super::StatusWriter;
+use super::{StatusReader, StatusWriter};
 
 /// A part of Kubernetes that `musterd` itself runs. An earlier one may be the cause of a later one's problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +29,7 @@ pub enum BuiltinKubernetesService {
     Start,
     Certificates,
     PodNetwork,
+    MetadataFilter,
     Dns,
     /// The first list of services. Unlike the parts before, it depends on the units.
     DnsZone,
@@ -60,6 +62,10 @@ pub struct KubernetesStatus {
     pub dns: Option<Arc<DnsCounters>>,
     /// `None` without the built-in pod network.
     pub network_policy: Option<PolicyStatus>,
+    /// On a control-plane node: the pods for the network policies of workers.
+    pub pod_feed: PodFeed,
+    /// Its API server needs a restart for the default of Pod Security, once the cluster has that.
+    pub lacks_pod_security: bool,
     /// The condition that each part waits for. Reads well after "waits for …".
     pub waiting_for: BTreeMap<BuiltinKubernetesService, String>,
     /// The operator's flags that each unit was started with.
@@ -98,6 +104,17 @@ impl KubernetesStatus {
                 Some((format!("{} {address}", ApiAccess::FLOATING_PATH), why.clone()))
             }
             FloatingAddressStatus::Standby | FloatingAddressStatus::Held => None,
+        })
+    }
+}
+
+impl StatusReader {
+    /// Returns true once this node knows that the cluster has the feature level that confines pods.
+    pub fn confines_pods(&self) -> bool {
+        self.get(|node| match &node.group {
+            Some(group) => group.state().feature_level() >= POD_CONFINEMENT,
+            None => (node.cluster_view.as_ref())
+                .is_some_and(|view| view.feature_level >= POD_CONFINEMENT.into()),
         })
     }
 }
@@ -162,6 +179,10 @@ impl StatusWriter {
 
     pub fn set_network_policy(&self, status: PolicyStatus) {
         self.set(|node| &mut node.kubernetes.network_policy, Some(status));
+    }
+
+    pub fn set_lacks_pod_security(&self, lacks: bool) {
+        self.set(|node| &mut node.kubernetes.lacks_pod_security, lacks);
     }
 
     /// Logs a change.

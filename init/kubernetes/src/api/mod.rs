@@ -6,8 +6,10 @@ pub mod cordon;
 pub mod deprecations;
 pub mod drain;
 mod drain_plan;
+pub mod exposure;
 pub mod node_extras;
 pub mod nodes;
+pub mod pod_security;
 pub mod rbac;
 pub mod secrets;
 #[cfg(test)]

@@ -4,6 +4,7 @@ use muster_types::kubernetes::PROXY;
 use serde_json::json;
 
 use super::client::{ApiError, KubernetesApiClient, WriteVerb};
+use super::pod_security;
 
 const API: &str = "rbac.authorization.k8s.io";
 
@@ -20,6 +21,8 @@ const BINDINGS: [(&str, &str); 3] =
 
 /// Creates the bindings, or restores them.
 pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
+    let path_of = |group: &str| format!("/apis/{API}/v1/clusterrolebindings/{group}");
+    pod_security::mark_if_new(client, &path_of(API_SERVERS)).await?;
     for (group, role) in BINDINGS {
         let binding = json!({
             "apiVersion": format!("{API}/v1"),
@@ -28,7 +31,7 @@ pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
             "roleRef": {"apiGroup": API, "kind": "ClusterRole", "name": role},
             "subjects": [{"apiGroup": API, "kind": "Group", "name": group}],
         });
-        let path = format!("/apis/{API}/v1/clusterrolebindings/{group}");
+        let path = path_of(group);
         // A webhook that is down refuses even a change without effect.
         if !client.get(&path).await.is_ok_and(|found| found["subjects"] == binding["subjects"]) {
             client.change(WriteVerb::Apply, &path, &binding).await?;
@@ -38,15 +41,18 @@ pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
 }
 
 /// Lets workers read what network policies need, or takes that back. It goes to the identity of kube-proxy: a right of
-/// the kubelets would undo the limits of the Node authorizer for whoever has a kubelet's key.
+/// the kubelets would undo the limits of the Node authorizer for whoever has a kubelet's key. `with_pods`: workers do not
+/// get their extract of the pods from the control plane yet.
 pub async fn grant_policy_reads(
     client: &mut KubernetesApiClient,
     is_granted: bool,
+    with_pods: bool,
 ) -> Result<(), ApiError> {
     const NAME: &str = "muster:network-policy";
     let verbs = ["list", "watch"];
+    let core: &[&str] = if with_pods { &["namespaces", "pods"] } else { &["namespaces"] };
     let rules = json!([
-        {"apiGroups": [""], "resources": ["namespaces", "pods"], "verbs": verbs},
+        {"apiGroups": [""], "resources": core, "verbs": verbs},
         {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": verbs},
     ]);
     let binding = json!({

@@ -13,7 +13,7 @@ use muster_types::backoff::Backoff;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
 use super::client::{ApiError, KubernetesApiClient, text};
@@ -32,6 +32,43 @@ pub type WatchedObjects<T> = BTreeMap<(String, String), T>;
 /// The copy: `None` before the first list. It stays as it is while the API is away.
 pub type WatchCache<T> = watch::Sender<Option<WatchedObjects<T>>>;
 
+/// Time for which a watch must fail before that is reported. A restart of an API server takes less. An attempt that has
+/// lasted as long has succeeded.
+const FAILURE_DELAY: Duration = Duration::from_secs(30);
+
+/// Tells whether a watch keeps failing. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct WatchHealth(watch::Sender<(Option<Instant>, Option<String>)>);
+
+impl WatchHealth {
+    /// Records a failed attempt.
+    pub fn fail(&self, why: &str) {
+        self.0.send_if_modified(|(since, reported)| {
+            let is_new = since.get_or_insert_with(Instant::now).elapsed() >= FAILURE_DELAY
+                && reported.is_none();
+            if is_new {
+                *reported = Some(why.to_owned());
+            }
+            is_new
+        });
+    }
+
+    /// Records that the copy is current.
+    pub fn succeed(&self) {
+        self.0.send_if_modified(|state| std::mem::take(state).1.is_some());
+    }
+
+    /// Returns the error of a watch that keeps failing.
+    pub fn failure(&self) -> Option<String> {
+        self.0.borrow().1.clone()
+    }
+
+    /// Returns once [`Self::failure`] is another than `known`.
+    pub(crate) async fn changed_from(&self, known: Option<&str>) {
+        self.0.subscribe().wait_for(|(_, now)| now.as_deref() != known).await.ok();
+    }
+}
+
 /// The part of an object that is kept. A change of another part wakes no reader.
 pub trait WatchedResource: PartialEq + Sized {
     /// Paths of the collection, the newest version first.
@@ -42,7 +79,16 @@ pub trait WatchedResource: PartialEq + Sized {
 }
 
 /// Keeps the cache current. Never returns.
-pub async fn run<T: WatchedResource>(mut client: KubernetesApiClient, cache: &WatchCache<T>) {
+pub async fn run<T: WatchedResource>(client: KubernetesApiClient, cache: &WatchCache<T>) {
+    run_with_health(client, cache, &WatchHealth::default()).await;
+}
+
+/// Like [`run`], and records its failures.
+pub async fn run_with_health<T: WatchedResource>(
+    mut client: KubernetesApiClient,
+    cache: &WatchCache<T>,
+    health: &WatchHealth,
+) {
     let config = watcher::Config::default().timeout(WATCH_SECONDS).page_size(PAGE);
     let (mut paths, mut specs) = (T::PATHS.iter().cycle().peekable(), client.specs());
     let mut failures = 0;
@@ -53,7 +99,19 @@ pub async fn run<T: WatchedResource>(mut client: KubernetesApiClient, cache: &Wa
         loop {
             let begun = Instant::now();
             specs.mark_unchanged();
-            let Some(next) = events.next().await else { break };
+            // A watch that resumes has no event until an object changes.
+            let next = timeout(FAILURE_DELAY, events.next()).await;
+            if matches!(
+                next,
+                Err(_) | Ok(Some(Ok(Event::Apply(_) | Event::Delete(_) | Event::InitDone)))
+            ) {
+                health.succeed();
+            }
+            let next = match next {
+                Ok(next) => next,
+                Err(_) => events.next().await,
+            };
+            let Some(next) = next else { break };
             // A list that succeeds does not count: its watch may fail each time.
             if begun.elapsed() > RETRY.max || matches!(next, Ok(Event::Apply(_) | Event::Delete(_)))
             {
@@ -62,6 +120,7 @@ pub async fn run<T: WatchedResource>(mut client: KubernetesApiClient, cache: &Wa
             let Err(error) = next.map(|event| update(event, &mut listed, cache)) else { continue };
             let (recovery, why) = Recovery::after(error);
             debug!(path, ?recovery, why, "a watch failed");
+            health.fail(&why);
             let delay = RETRY.delay(failures).mul_f64(1.0 + rand::random::<f64>());
             failures = failures.saturating_add(1);
             tokio::select! {

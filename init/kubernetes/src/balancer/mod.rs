@@ -118,6 +118,16 @@ impl ApiServerBalancer {
         self.servers.borrow().has_ready()
     }
 
+    /// Returns true if the server of another node is ready, or there is no other.
+    pub(crate) fn has_spare_server(&self) -> bool {
+        let others = self.other_servers();
+        let servers = self.servers.borrow();
+        others.is_empty()
+            || others
+                .iter()
+                .any(|other| servers.0.get(other).is_some_and(|health| health.is_ready()))
+    }
+
     /// Returns the API servers of the other nodes, whatever their health.
     pub(crate) fn other_servers(&self) -> Vec<SocketAddr> {
         let own = self.specs.borrow().address;

@@ -18,6 +18,36 @@ const CACHE_DIR: &str = "/var/lib/cni/results";
 /// Name of the network in the configuration of the plugins.
 pub(super) const NETWORK_NAME: &str = "muster";
 
+/// A pod's port of the bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BridgePort {
+    /// Name of the end on the node: only letters and digits.
+    pub(crate) name: String,
+    /// The address of the end in the pod.
+    pub(crate) mac: MacAddress,
+}
+
+impl BridgePort {
+    /// Reads libcni's record of a sandbox.
+    pub fn read(record: &Value) -> Option<Self> {
+        let [_, port, inner] = interfaces(record)?;
+        let name = text(&port["name"]);
+        let is_plain = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        is_plain.then_some(Self { name: name.to_owned(), mac: mac_of(inner)? })
+    }
+}
+
+/// Returns the bridge, the end on the node and the end in the pod: the order in which the plugin `bridge` reports them.
+fn interfaces(record: &Value) -> Option<[&Value; 3]> {
+    let all: [_; 3] = items(&record["result"]["interfaces"]).collect::<Vec<_>>().try_into().ok()?;
+    (all[0]["name"] == BRIDGE_NAME).then_some(all)
+}
+
+fn mac_of(interface: &Value) -> Option<MacAddress> {
+    let digits = text(&interface["mac"]).replace(':', "");
+    HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()?.try_into().ok()
+}
+
 /// One pod's pair of interfaces.
 #[derive(Debug)]
 pub(super) struct Attachment {
@@ -47,18 +77,12 @@ impl Attachment {
     }
 
     fn read(record: Value) -> Option<Self> {
-        let all: Vec<_> = items(&record["result"]["interfaces"]).collect();
-        // The order in which the plugin `bridge` reports them.
-        let [bridge, port, inner] = all[..] else { return None };
-        if bridge["name"] != BRIDGE_NAME {
-            return None;
-        }
-        let mac = HEXLOWER_PERMISSIVE.decode(text(&bridge["mac"]).replace(':', "").as_bytes());
+        let [bridge, port, inner] = interfaces(&record)?;
         Some(Self {
             port: text(&port["name"]).to_owned(),
             interface: text(&inner["name"]).to_owned(),
             namespace: text(&inner["sandbox"]).to_owned(),
-            bridge_mac: mac.ok().and_then(|bytes| bytes.try_into().ok()),
+            bridge_mac: mac_of(bridge),
             record,
         })
     }

@@ -8,7 +8,8 @@ use std::os::fd::AsFd as _;
 use muster_types::Subnet;
 use muster_types::error::chain;
 use netlink_packet_route::link::{
-    InfoBridgePort, InfoKind, InfoPortData, InfoPortKind, LinkAttribute, LinkInfo,
+    BridgeBooleanOptionFlags, BridgeBooleanOptions, InfoBridge, InfoBridgePort, InfoData, InfoKind,
+    InfoPortData, InfoPortKind, LinkAttribute, LinkInfo,
 };
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tracing::{debug, info};
@@ -56,11 +57,26 @@ pub(super) fn ensure(
         }
     }
     bridge.keep_up(mtu)?;
+    ignore_link_local_sources(&bridge)?;
     // A node that joins again gets other subnets. Its former ones may be another node's by now.
     let gateways: Vec<_> = own.iter().map(|pods| (pods.host(1), pods.prefix_length())).collect();
     let is_own = |address| local.cluster.pod_subnets().any(|pods| pods.contains(address));
     bridge.set_addresses(&gateways, is_own)?;
     Ok(bridge.index)
+}
+
+/// Frames for the groups of the link, such as LLDP, pass no filter of the bridge. If the bridge learned their sources, a
+/// pod could attract the frames of another. A kernel before 5.0 does not list the option.
+fn ignore_link_local_sources(bridge: &Link) -> io::Result<()> {
+    let flag = BridgeBooleanOptionFlags::NoLinkLocalLearn;
+    let is_off = |option: &InfoBridge| matches!(option, InfoBridge::MultiBoolOpt(set) if !set.value.contains(flag));
+    let learns = |info: &LinkInfo| matches!(info, LinkInfo::Data(InfoData::Bridge(options)) if options.iter().any(is_off));
+    if !bridge.info.iter().any(learns) {
+        return Ok(());
+    }
+    let option = InfoBridge::MultiBoolOpt(BridgeBooleanOptions { value: flag, mask: flag });
+    let data = LinkInfo::Data(InfoData::Bridge(vec![option]));
+    bridge.set(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge), data]))
 }
 
 fn repair_port(port: &Link, pod: &Attachment, bridge: u32, mtu: u32) -> io::Result<()> {

@@ -9,7 +9,7 @@ use muster_types::pod_network::{PodNetworkSettings, PodRouting};
 use crate::spec::{NodeSpec, dns_address};
 
 /// Name of the bridge that the pods of a node are on.
-pub(crate) const BRIDGE_NAME: &str = "cni0";
+pub const BRIDGE_NAME: &str = "cni0";
 
 /// Name of the VXLAN device.
 pub(crate) const TUNNEL_NAME: &str = "muster-vxlan";

@@ -11,7 +11,6 @@ mod local;
 mod nft;
 mod probes;
 mod proxy_rules;
-mod released;
 mod routes;
 mod tunnel;
 
@@ -27,12 +26,12 @@ use muster_types::pod_network::PodRouting;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
+pub use self::attachments::BridgePort;
 pub(crate) use self::firewall::filter_of;
-pub(crate) use self::firewall::tunnel_filter::TABLE as TUNNEL_TABLE;
-pub use self::firewall::{Firewall, FirewallState};
+pub use self::firewall::{Firewall, FirewallState, KeptTable, METADATA_TABLE, MemberAddresses};
+pub(crate) use self::firewall::{MEMBERS_TABLE, TUNNEL_TABLE};
 use self::links::Link;
-pub(crate) use self::local::BRIDGE_NAME;
-pub use self::local::{LocalNetwork, TUNNEL_PORT};
+pub use self::local::{BRIDGE_NAME, LocalNetwork, TUNNEL_PORT};
 pub(crate) use self::nft::generation;
 use self::probes::PodPath;
 pub use self::probes::{BrokenPaths, NetworkPaths};
@@ -79,8 +78,6 @@ pub struct AppliedNetwork {
     pub paths: NetworkPaths,
     /// The reason by the name of each node whose pods have no route.
     pub unrouted: BTreeMap<String, String>,
-    /// The subnets of those pods.
-    missing: BTreeSet<Subnet>,
 }
 
 impl PodNetwork {
@@ -119,6 +116,11 @@ impl PodNetwork {
             }
         }
         plan
+    }
+
+    /// Returns the addresses at which the other nodes take the packets for their pods.
+    pub fn gateways(&self) -> BTreeSet<IpAddr> {
+        self.peers.values().filter_map(|peer| peer.gateway).collect()
     }
 
     /// Makes this machine match the plan, and configures the CNI plugins.
@@ -166,7 +168,7 @@ impl PodNetwork {
         let ethernet: BTreeSet<_> =
             links.iter().filter(|l| l.is_ethernet).map(|l| l.index).collect();
         let is_on_link = |via| table.link_of(via).is_some_and(|link| ethernet.contains(&link));
-        let (mut peers, mut unrouted, mut missing) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let (mut peers, mut unrouted) = (Vec::new(), BTreeMap::new());
         for (pods, peer) in &self.peers {
             let is_tunnelled = peer.address.is_ipv6() == local.address.is_ipv6()
                 && match local.routing() {
@@ -180,7 +182,6 @@ impl PodNetwork {
                 }
                 (true, Err(why)) => {
                     unrouted.insert(peer.name.clone(), why.clone());
-                    missing.insert(*pods);
                 }
                 (false, _) if peer.gateway.is_some() => {
                     routes.insert(*pods, NextHop { gateway: peer.gateway, ..NextHop::default() });
@@ -197,11 +198,10 @@ impl PodNetwork {
             let remedy = "; with cluster.network.routing `direct`, all nodes must be on one link";
             let remedy = if local.routing().is_direct() { remedy } else { "" };
             unrouted.insert(peer.name.clone(), format!("{error}{remedy}"));
-            missing.insert(to);
         }
         let (local, own) = (local.clone(), own.clone());
         let paths = NetworkPaths { local, own, mtu, peers, unrouted: unrouted.clone() };
-        Ok(AppliedNetwork { paths, unrouted, missing })
+        Ok(AppliedNetwork { paths, unrouted })
     }
 
     /// Returns the routes to this node's pods and to Services, where the machine has none. The kernel looks for a

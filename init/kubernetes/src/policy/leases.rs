@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::api::{items, text};
+use crate::network::BridgePort;
 
 /// Has a file of the plugin host-local for each address, with the id of the sandbox and its interface.
 const LEASE_DIR: &str = "/run/muster/ipam/muster";
@@ -36,6 +37,8 @@ pub struct Lease {
     /// The ids of the sandbox and of its interface.
     pub attachment: String,
     pub holder: LeaseHolder,
+    /// `None` without a record of the runtime.
+    pub port: Option<BridgePort>,
 }
 
 /// The pod of a sandbox.
@@ -98,8 +101,8 @@ async fn next_events(events: &AsyncFd<OwnedFd>) -> io::Result<usize> {
 pub(super) struct LeaseReader {
     lease_dir: PathBuf,
     result_dir: PathBuf,
-    /// The time at which each attachment was first seen, and its holder.
-    seen: BTreeMap<String, (Instant, LeaseHolder)>,
+    /// The time at which each attachment was first seen, and its lease.
+    seen: BTreeMap<String, (Instant, Lease)>,
 }
 
 impl LeaseReader {
@@ -118,33 +121,35 @@ impl LeaseReader {
                 content => content?,
             };
             let attachment = content.split_whitespace().collect::<Vec<_>>().join("-");
-            let (since, known) =
-                before.get(&attachment).cloned().unwrap_or((now, LeaseHolder::Pending));
-            let holder = match known {
-                LeaseHolder::Pod { .. } => known,
-                _ => match self.recorded_holder(&attachment) {
-                    Some(holder) => holder,
-                    None if now.duration_since(since) < RESULT_DELAY => LeaseHolder::Pending,
-                    None => LeaseHolder::Unrecorded,
-                },
+            let known = before.get(&attachment);
+            let since = known.map_or(now, |(since, _)| *since);
+            let lease = match known {
+                Some((_, lease @ Lease { holder: LeaseHolder::Pod { .. }, .. })) => lease.clone(),
+                _ => self.recorded(&attachment).unwrap_or_else(|| {
+                    let is_late = now.duration_since(since) >= RESULT_DELAY;
+                    let holder =
+                        if is_late { LeaseHolder::Unrecorded } else { LeaseHolder::Pending };
+                    Lease { attachment: attachment.clone(), holder, port: None }
+                }),
             };
-            self.seen.insert(attachment.clone(), (since, holder.clone()));
-            leases.insert(address, Lease { attachment, holder });
+            self.seen.insert(attachment, (since, lease.clone()));
+            leases.insert(address, lease);
         }
         Ok(leases)
     }
 
-    fn recorded_holder(&self, attachment: &str) -> Option<LeaseHolder> {
+    fn recorded(&self, attachment: &str) -> Option<Lease> {
         let bytes = fs::read(self.result_dir.join(format!("muster-{attachment}"))).ok()?;
         let record: Value = serde_json::from_slice(&bytes).ok()?;
         let argument = |name: &str| {
             let pair = items(&record["cniArgs"]).find(|pair| pair[0] == name)?;
             Some(text(&pair[1]).to_owned())
         };
-        Some(LeaseHolder::Pod {
+        let holder = LeaseHolder::Pod {
             namespace: argument("K8S_POD_NAMESPACE")?,
             name: argument("K8S_POD_NAME")?,
             uid: argument("K8S_POD_UID"),
-        })
+        };
+        Some(Lease { attachment: attachment.to_owned(), holder, port: BridgePort::read(&record) })
     }
 }

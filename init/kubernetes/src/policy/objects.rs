@@ -1,5 +1,6 @@
 //! The parts of policies, pods and namespaces that filtering needs.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use muster_types::Subnet;
@@ -25,18 +26,18 @@ impl WatchedResource for Namespace {
     }
 }
 
-/// A pod, as policies select it.
+/// A pod, as policies select it. Workers get these fields, and no others.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pod {
     /// The one that its kubelet knows. That of a static pod is not the one of its object.
-    pub(super) uid: String,
-    pub(super) node: String,
-    pub(super) labels: Labels,
+    pub uid: String,
+    pub node: String,
+    pub labels: BTreeMap<String, String>,
     /// As its kubelet has reported them. None for a pod that has ended, or is in the host's network.
-    pub(super) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
     /// Only those with a name.
-    pub(super) ports: Vec<(String, Protocol, u16)>,
-    pub(super) is_terminating: bool,
+    pub ports: Vec<(String, Protocol, u16)>,
+    pub is_terminating: bool,
 }
 
 impl WatchedResource for Pod {
@@ -71,13 +72,18 @@ impl WatchedResource for Pod {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Protocol {
+pub enum Protocol {
     Tcp = 6,
     Udp = 17,
     Sctp = 132,
 }
 
 impl Protocol {
+    /// Returns the one with this number in the header of IP.
+    pub fn with_number(number: u32) -> Option<Self> {
+        [Self::Tcp, Self::Udp, Self::Sctp].into_iter().find(|known| *known as u32 == number)
+    }
+
     fn read(name: &Value) -> Result<Self, String> {
         match name.as_str().unwrap_or("TCP") {
             "TCP" => Ok(Self::Tcp),

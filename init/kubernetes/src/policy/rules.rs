@@ -41,6 +41,33 @@ pub(super) struct Grant {
     pub(super) ports: Option<(Protocol, Vec<Range>)>,
 }
 
+impl Filter {
+    /// Returns what the table does with a new connection of the pod at `own`. `port`: `None` for a protocol without ports.
+    pub(super) fn allows(
+        &self,
+        own: IpAddr,
+        (source, destination): (IpAddr, IpAddr),
+        port: Option<(Protocol, u16)>,
+    ) -> bool {
+        let Some(policies) = self.pods.get(&own) else { return false };
+        let Some(policies) = policies.as_ref().filter(|_| source != destination) else {
+            return true;
+        };
+        policies.iter().flat_map(|index| &self.policies[*index]).any(|grant| {
+            grant.sources.as_ref().is_none_or(|all| all.contains(source))
+                && grant.destinations.as_ref().is_none_or(|all| all.contains(destination))
+                && grant.ports.as_ref().is_none_or(|(granted, ranges)| {
+                    port.is_some_and(|(protocol, number)| {
+                        protocol == *granted
+                            && ranges
+                                .iter()
+                                .any(|(first, last)| (*first..=*last).contains(&number.into()))
+                    })
+                })
+        })
+    }
+}
+
 /// Returns the filters, and a problem for each policy that allows nothing because it cannot be rendered.
 pub(super) fn resolve(inputs: &PolicyInputs) -> (Ruleset, BTreeSet<String>) {
     let mut resolver = Resolver {

@@ -3,53 +3,57 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use super::bindings::{self, set};
 use super::owners::PolicyInputs;
 use super::ranges::Range;
 use super::rules::{Filter, Grant, Ruleset, resolve};
+use super::table::{BINDINGS, POLICIES};
 use crate::network::BRIDGE_NAME;
-
-/// Family and name of the table.
-pub(crate) const TABLE: [&str; 2] = ["inet", "muster-policy"];
 
 /// The keyword and the type of the addresses of each family.
 const FAMILIES: [(&str, &str); 2] = [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")];
 
-/// The table of one node. Each script replaces the former table in one transaction.
+/// The tables of one node. Each script replaces the former table in one transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenderedTable {
     pub script: String,
     /// Isolates the same pods and allows them nothing, for a kernel that rejects `script`.
     pub fallback: String,
+    /// Binds the ports of the bridge to their addresses. It comes first, so no address opens before that.
+    pub bindings: String,
     /// One for each policy that allows nothing because it cannot be rendered.
     pub problems: BTreeSet<String>,
 }
 
-/// Returns the table of a node. Without policies its script only deletes the former one.
+/// Returns the tables of a node. Without policies their scripts only delete the former ones.
 pub fn render(inputs: &PolicyInputs) -> RenderedTable {
     if inputs.policies.is_empty() {
-        return RenderedTable { script: removal(), fallback: removal(), problems: BTreeSet::new() };
+        let (script, bindings) = (POLICIES.removal(), BINDINGS.removal());
+        return RenderedTable {
+            fallback: script.clone(),
+            script,
+            bindings,
+            problems: BTreeSet::new(),
+        };
     }
-    let (mut ruleset, problems) = resolve(inputs);
-    let script = write(&ruleset);
+    let ports = inputs.leases.values().filter_map(|lease| Some(lease.port.as_ref()?.name.as_str()));
+    let (ports, (mut ruleset, problems)) = (ports.collect(), resolve(inputs));
+    let script = write(&ruleset, &ports);
     for filter in [&mut ruleset.ingress, &mut ruleset.egress] {
         filter.policies.clear();
         filter.pods.values_mut().flatten().for_each(Vec::clear);
     }
-    RenderedTable { script, fallback: write(&ruleset), problems }
-}
-
-/// Returns the script that deletes the table, if there is one.
-pub(super) fn removal() -> String {
-    let table = TABLE.join(" ");
-    format!("add table {table}\ndelete table {table}\n")
+    let (fallback, bindings) = (write(&ruleset, &ports), bindings::script(inputs));
+    RenderedTable { script, fallback, bindings, problems }
 }
 
 /// Returns the script that closes every pod.
 pub(super) fn closed() -> String {
-    write(&Ruleset::default())
+    write(&Ruleset::default(), &BTreeSet::new())
 }
 
-fn write(ruleset: &Ruleset) -> String {
+/// `ports`: the names of the bridge's ports.
+fn write(ruleset: &Ruleset, ports: &BTreeSet<&str>) -> String {
     let mut writer = Writer::default();
     writer.filter("ingress", "daddr", &ruleset.ingress);
     writer.filter("egress", "saddr", &ruleset.egress);
@@ -67,11 +71,19 @@ fn write(ruleset: &Ruleset) -> String {
         ];
         writer.chain(&format!("{hook}-{direction}"), rules);
     }
+    writer.untracked(ruleset);
+    // The bridge hands a frame for a group of the link, such as LLDP, to the node as one from the port itself.
+    let ports = set(ports.iter().map(|name| format!("\"{name}\"")));
+    let hook = "type filter hook input priority -10; policy accept;".to_owned();
+    writer.chain(
+        "input-ports",
+        [hook].into_iter().chain(ports.map(|all| format!("iifname {all} drop"))),
+    );
     let Writer { declarations, chains, .. } = writer;
     format!(
         "{}table {} {{\n{}{}}}\n",
-        removal(),
-        TABLE.join(" "),
+        POLICIES.removal(),
+        POLICIES.name.join(" "),
         declarations.concat(),
         chains.concat()
     )
@@ -126,6 +138,29 @@ impl<'a> Writer<'a> {
             }
         }
         self.chain(name, rules.into_iter().chain(["drop".to_owned()]));
+    }
+
+    /// The kernel takes up an unknown connection of TCP at any packet, and takes its sender for the client. So the server of
+    /// a forbidden connection could revive it. Such a packet is dropped if it may be a reply that policies would judge.
+    fn untracked(&mut self, ruleset: &Ruleset) {
+        let mut rules = Vec::new();
+        for (field, filter) in [("saddr", &ruleset.ingress), ("daddr", &ruleset.egress)] {
+            for (family, (ip, _)) in FAMILIES.into_iter().enumerate() {
+                let isolated = filter.pods.iter().filter(|(address, policies)| {
+                    policies.is_some() && usize::from(address.is_ipv6()) == family
+                });
+                let isolated = set(isolated.map(|(address, _)| address.to_string()));
+                rules.extend(isolated.map(|all| format!("{ip} {field} {all} drop")));
+            }
+        }
+        self.chain("untracked", rules);
+        for hook in ["forward", "output"] {
+            let rules = [
+                format!("type filter hook {hook} priority -10; policy accept;"),
+                "ct state new tcp flags & ack == ack goto untracked".to_owned(),
+            ];
+            self.chain(&format!("{hook}-untracked"), rules);
+        }
     }
 
     /// Returns a rule for each family in which the grant allows something.

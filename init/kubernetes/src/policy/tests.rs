@@ -42,7 +42,11 @@ fn inputs(spec: &Value) -> PolicyInputs {
         subnets: subnets
             .map(|(node, subnet)| (node.to_owned(), vec![subnet.parse().unwrap()]))
             .into(),
-        leases: [(FIRST, Lease { attachment: "a".to_owned(), holder: holder("a", "1") })].into(),
+        leases: [(
+            FIRST,
+            Lease { attachment: "a".to_owned(), holder: holder("a", "1"), port: None },
+        )]
+        .into(),
         dns: vec![[169, 254, 20, 10].into(), [10, 96, 0, 10].into()],
     }
 }
@@ -148,7 +152,7 @@ fn the_fallback_isolates_the_same_pods_and_no_policies_need_no_table() {
         table.fallback.contains("10.244.0.2 : goto ingress-pods-0")
             && !table.fallback.contains("jump")
     );
-    assert_eq!(render(&PolicyInputs::default()).script, script::removal());
+    assert_eq!(render(&PolicyInputs::default()).script, table::POLICIES.removal());
 }
 
 #[test]
@@ -195,6 +199,45 @@ fn a_lease_is_pending_until_the_runtime_has_recorded_its_pod() {
     assert_eq!([holders(60), holders(120)], [[LeaseHolder::Pending], [LeaseHolder::Unrecorded]]);
 }
 
+#[test]
+fn a_repair_ends_only_the_connections_that_policies_forbid() {
+    let inputs = inputs(&json!({"ingress": [{"ports": [{"port": 80}]}]}));
+    let line = |client: &str, service: &str, server: &str, port: u16| {
+        format!(
+            "tcp      6 431999 ESTABLISHED src={client} dst={service} sport=40000 dport=80 src={server} \
+             dst={client} sport={port} dport=40000 [ASSURED] mark=0 use=1\n"
+        )
+    };
+    let listed = [
+        line("10.244.1.2", "10.244.0.2", "10.244.0.2", 80),
+        line("10.244.1.3", "10.96.0.7", "10.244.0.2", 81),
+        line("10.244.0.1", "10.244.0.2", "10.244.0.2", 82),
+        line("10.244.0.2", "192.0.2.1", "192.0.2.1", 83),
+        line("192.0.2.2", "192.0.2.1", "192.0.2.1", 84),
+    ];
+    let own = [[10, 244, 0, 1].into()].into();
+    assert_eq!(
+        Vec::from_iter(connections::forbidden(&listed.concat(), &inputs, &own)),
+        ["-D -p 6 --orig-src 10.244.1.3 --reply-src 10.244.0.2 --reply-port-src 81"]
+    );
+}
+
+#[test]
+fn a_subscriber_gets_each_change_once_until_the_pods_are_stale() {
+    let (feed, [a, b]) =
+        (PodFeed::default(), ["a", "b"].map(|uid| (key("x", uid), pod(uid, "", None))));
+    assert!(feed.subscribe().is_none());
+    feed.publish(Some([a.clone()].into()));
+    let (listed, mut changes) = feed.subscribe().unwrap();
+    assert!(listed.keys().eq([&a.0]));
+    feed.publish(Some([a.clone(), b.clone()].into()));
+    feed.publish(Some([b.clone()].into()));
+    feed.publish(None);
+    assert_eq!(*changes.try_recv().unwrap(), [(b.0, Some(b.1))]);
+    assert_eq!(*changes.try_recv().unwrap(), [(a.0, None)]);
+    assert!(changes.is_closed() && feed.subscribe().is_none());
+}
+
 /// Each text is a name and a label too. No script has a capital letter, so none has a part of them.
 #[test]
 fn network_policy() {
@@ -208,7 +251,7 @@ fn network_policy() {
         inputs.policies.insert(key("x", &text), policy);
         let pod = inputs.pods.values_mut().next().unwrap();
         pod.labels.insert(text.clone(), text);
-        pod.ports.push(("Web\"; flush ruleset".to_owned(), objects::Protocol::Tcp, 80));
+        pod.ports.push(("Web\"; flush ruleset".to_owned(), Protocol::Tcp, 80));
         let script = render(&inputs).script;
         assert!(!script.contains(char::is_uppercase) && !script.contains("flush"), "{script}");
         FuzzVerdict::Accepted

@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 
 use super::authorization;
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
+use crate::api::pod_security;
 use crate::balancer::{SHUTDOWN_DELAY, SHUTDOWN_DELAY_FLAG};
 use crate::minors;
-use crate::spec::API_SERVER_NAME;
 use crate::spec::KeyFile::{
     ApiServer, ApiServerToEtcd, ApiServerToKubelet, Authority, EncryptionKeys, EtcdAuthority,
     FrontProxyAuthority, FrontProxyClient, ServiceAccountKey, ServiceAccountPublicKey,
 };
+use crate::spec::{API_SERVER_NAME, NodeSpec};
 
 /// Directory of the audit log.
 const AUDIT_DIR: &str = "/var/log/kube-apiserver";
@@ -87,11 +88,27 @@ fn render(unit: &mut Renderer<'_>) {
     render_admission(unit);
 }
 
+/// Returns true if the server gets Muster's default of Pod Security in a cluster that confines pods.
+pub(super) fn takes_pod_security_default(minor: u32, spec: &NodeSpec) -> bool {
+    minors::POD_SECURITY.is_in(minor) && !pod_security::is_configured(spec)
+}
+
 fn render_admission(unit: &mut Renderer<'_>) {
     let plugins = unit.spec.documents.admission.iter().filter_map(|(name, text)| {
         Some(json!({"name": name, "configuration": serde_json::from_str::<Value>(text).ok()?}))
     });
-    let plugins: Vec<_> = plugins.collect();
+    let mut plugins: Vec<_> = plugins.collect();
+    if unit.spec.network.confines_pods && takes_pod_security_default(unit.minor, unit.spec) {
+        let version = if unit.has(minors::POD_SECURITY_CONFIG_V1) { "v1" } else { "v1beta1" };
+        let config = json!({
+            "apiVersion": format!("pod-security.admission.config.k8s.io/{version}"),
+            "kind": "PodSecurityConfiguration",
+            // Only pods are refused. Without the warning, a Deployment would be accepted and stay empty.
+            "defaults": {"enforce": "baseline", "warn": "baseline"},
+            "exemptions": {"namespaces": [pod_security::EXEMPT_NAMESPACE]},
+        });
+        plugins.push(json!({"name": pod_security::PLUGIN, "configuration": config}));
+    }
     if !plugins.is_empty() {
         let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": plugins});
         unit.file(&["admission-control-config-file"], "admission.json", config);

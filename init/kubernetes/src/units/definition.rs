@@ -194,7 +194,7 @@ pub(super) struct Renderer<'a> {
     unit: &'a UnitDefinition,
     pub(super) host: &'a KubernetesHost,
     pub(super) spec: &'a NodeSpec,
-    minor: u32,
+    pub(super) minor: u32,
     pub(super) flags: CommandLineFlags,
     /// Content by path.
     pub(super) files: BTreeMap<String, Zeroizing<String>>,

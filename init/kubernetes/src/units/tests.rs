@@ -72,7 +72,9 @@ fn every_row_has_its_definition_and_workers_run_no_unit_of_the_control_plane() {
 
 /// Returns the lines of [`rendered`] under a heading for each unit and file. `./` is the unit's directory.
 fn golden_text(minor: u32) -> String {
-    let lines = rendered(&NodeSpec::example(), minor);
+    let mut spec = NodeSpec::example();
+    spec.network.confines_pods = true;
+    let lines = rendered(&spec, minor);
     let (mut text, mut last) = (String::new(), "");
     for line in &lines {
         let (heading, rest) = line.split_once(' ').unwrap();
@@ -98,6 +100,18 @@ fn each_minor_version_gets_its_flags() {
         let difference = golden.lines().zip(text.lines()).find(|(old, new)| old != new);
         assert!(golden == text, "{path} differs at {difference:?}; run this test with {BLESS}=1");
     }
+}
+
+#[test]
+fn the_default_of_pod_security_needs_its_level_and_yields_to_the_operators() {
+    let has_default = |spec: &NodeSpec| rendered(spec, 34).concat().contains("baseline");
+    let mut spec = NodeSpec::example();
+    assert!(!has_default(&spec));
+    spec.network.confines_pods = true;
+    spec.documents.admission.insert("EventRateLimit".to_owned(), "{}".to_owned());
+    assert!(has_default(&spec));
+    spec.documents.admission.insert("PodSecurity".to_owned(), "{}".to_owned());
+    assert!(!has_default(&spec));
 }
 
 #[test]

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use super::definition::UnitDefinition;
 use super::health::Prober;
 use super::launch::Launcher;
-use super::{cgroup, kubelet};
+use super::{api_server, cgroup, kubelet};
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
 use crate::balancer::ApiServerBalancer;
@@ -136,6 +136,19 @@ impl SupervisedUnit {
             return None;
         }
         CertificateDer::from_pem_slice(old.keys.get(KeyFile::KubeletServer).as_bytes()).ok()
+    }
+
+    /// For the API server: returns true if it was started before the cluster confined pods, and so has no default of Pod
+    /// Security.
+    pub fn lacks_pod_security(&self) -> bool {
+        self.launcher.started.borrow().as_ref().is_some_and(|(version, old)| {
+            !old.network.confines_pods && api_server::takes_pod_security_default(version.minor, old)
+        })
+    }
+
+    /// Returns true if this node's API endpoint has another ready server than its own, or the cluster has no other.
+    pub fn is_replaceable(&self) -> bool {
+        self.launcher.balancer.has_spare_server()
     }
 
     /// Keeps the status and the keys current, until the supervisor has ended.

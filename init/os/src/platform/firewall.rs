@@ -1,4 +1,6 @@
-//! The table of nftables that keeps pods from a metadata service, whose user data has the cluster's token.
+//! The tables of nftables that keep pods from a metadata service, whose user data has the cluster's token.
+
+use std::collections::BTreeSet;
 
 use muster_files::PRIVATE_MODE;
 
@@ -8,44 +10,64 @@ use crate::run::{run, write_file};
 
 const FILE: &str = "/run/muster-os/metadata.nft";
 
-/// Returns the script that replaces the table.
+/// Returns the script that replaces the table of Muster OS. There no other user than root needs the service.
+pub(super) fn rules(platform: Platform, url: Option<MetadataUrl>) -> String {
+    let hooks = [("forward", ""), ("output", "meta skuid != 0 ")];
+    script("muster-metadata", &[platform], url, &hooks)
+}
+
+/// Returns the script that replaces a table which refuses only forwarded packets: those from `bridge`, or all. On another
+/// system than Muster OS, logins and agents may need the service without being root. It has the addresses of all
+/// platforms, because most clouds are not recognised.
+pub fn pod_metadata_filter(table: &str, bridge: Option<&str>) -> String {
+    let from = bridge.map(|name| format!("iifname \"{name}\" ")).unwrap_or_default();
+    script(table, &Platform::ALL, None, &[("forward", &from)])
+}
+
+/// `hooks`: each with the condition of its packets.
 ///
 /// Only TCP is refused, and not its port 53: clouds serve DNS, DHCP and the time at the same addresses. Replies pass,
-/// because Azure's load balancers probe from the wire server's. Both chains come after the translation of Services.
-pub(super) fn rules(platform: Platform, url: Option<MetadataUrl>) -> String {
-    let usual = match platform {
+/// because Azure's load balancers probe from the wire server's. The chains come after the translation of Services.
+fn script(
+    table: &str,
+    platforms: &[Platform],
+    url: Option<MetadataUrl>,
+    hooks: &[(&str, &str)],
+) -> String {
+    let usual = platforms.iter().map(|platform| match platform {
         Platform::Aws => "ip6 daddr fd00:ec2::254".to_owned(),
         Platform::Gcp => "ip6 daddr fd20:ce::254".to_owned(),
         Platform::Azure => format!("ip daddr {WIRE_SERVER_ADDRESS}"),
         _ => "ip6 daddr fe80::a9fe:a9fe".to_owned(),
-    };
-    let usual =
-        [format!("ip daddr {METADATA_ADDRESS}"), usual].map(|to| format!("{to} tcp dport != 53"));
+    });
+    let usual: BTreeSet<_> = usual.chain([format!("ip daddr {METADATA_ADDRESS}")]).collect();
+    let usual = usual.into_iter().map(|to| format!("{to} tcp dport != 53"));
     let own = url.map(|MetadataUrl(to)| {
         let address = to.ip().to_canonical();
         let family = if address.is_ipv6() { "ip6" } else { "ip" };
         format!("{family} daddr {address} tcp dport {}", to.port())
     });
-    let refusals =
-        usual.into_iter().chain(own).map(|to| format!("    {to} reject with tcp reset\n"));
+    let refusals = usual.chain(own).map(|to| format!("    {to} reject with tcp reset\n"));
+    let chains = hooks.iter().map(|(hook, packets)| {
+        format!(
+            "  chain {hook} {{
+    type filter hook {hook} priority filter - 10
+    {packets}jump refuse
+  }}
+"
+        )
+    });
     format!(
-        "table inet muster-metadata
-delete table inet muster-metadata
-table inet muster-metadata {{
+        "table inet {table}
+delete table inet {table}
+table inet {table} {{
   chain refuse {{
     ct direction reply return
 {}  }}
-  chain forward {{
-    type filter hook forward priority filter - 10
-    jump refuse
-  }}
-  chain output {{
-    type filter hook output priority filter - 10
-    meta skuid != 0 jump refuse
-  }}
-}}
+{}}}
 ",
-        refusals.collect::<Vec<_>>().concat()
+        refusals.collect::<Vec<_>>().concat(),
+        chains.collect::<Vec<_>>().concat()
     )
 }
 

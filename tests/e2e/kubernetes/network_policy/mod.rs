@@ -1,14 +1,18 @@
 //! Network policies on a control-plane node and a worker with dual stack.
 
 mod evaluator;
+mod forgery;
 mod generator;
 mod matrix;
 mod packets;
 
+use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl::output_of;
 use muster_tests::lab::{AddressFamilies, Lab, inside};
 use muster_tests::pods::LabPod;
 use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario, report, until};
@@ -19,7 +23,7 @@ use self::generator::{Generator, NAMESPACES};
 use self::matrix::{Member, PORTS, TIMEOUT};
 use super::availability::repeat_during;
 use super::kubectl::{Kubectl, configure, until_ready, until_shown};
-use super::machine::{minor, shell};
+use super::machine::{minor, pid, shell};
 
 /// Namespace, name and node of the pods of the matrix, in the order in which the API lists them.
 const PODS: [(&str, &str, &str); 4] =
@@ -47,12 +51,15 @@ fn real_pods_reach_exactly_what_their_policies_allow() {
         let mut scene = Scene { lab, cluster, kubectl, members: Vec::new() };
         scene.start_members()?;
         ensure!(scene.until_matrix_agrees()? == 0);
+        scene.a_new_cluster_refuses_a_privileged_pod_and_hides_pods_from_workers()?;
         scene.random_policies_agree_with_the_evaluator()?;
         scene.only_the_own_node_reaches_an_isolated_pod()?;
         scene.probes_and_policies_work_through_the_tunnel()?;
         scene.the_usual_rule_allows_dns_and_nothing_else_of_the_node()?;
         scene.a_hook_has_the_network_before_kubelet_reports_the_address()?;
         scene.the_table_returns_after_other_programs_have_changed_it()?;
+        scene.a_repair_ends_the_forbidden_connections_of_the_gap()?;
+        scene.health_names_a_watch_that_keeps_failing()?;
         scene.a_pod_is_never_open_from_its_start_through_a_restart_and_a_reboot()?;
         scene.health_names_policies_that_are_not_enforced()
     });
@@ -122,6 +129,16 @@ impl Scene<'_> {
         let objects =
             Objects { namespaces: of("Namespace"), pods: of("Pod"), policies: of("NetworkPolicy") };
         eventually("the matrix", || matrix::compare(&self.members, &objects))
+    }
+
+    fn a_new_cluster_refuses_a_privileged_pod_and_hides_pods_from_workers(&self) -> Result<()> {
+        self.kubectl.run("auth can-i list pods --as=system:kube-proxy")?.failure(1)?;
+        let run = self
+            .kubectl
+            .run("run root --image=muster.internal/busybox:1 --privileged --dry-run=server")?;
+        // Pod Security needs 1.23.
+        ensure!(run.err.contains("violates PodSecurity \"baseline") == (minor()? >= 23), "{run:?}");
+        Ok(())
     }
 
     fn random_policies_agree_with_the_evaluator(&self) -> Result<()> {
@@ -216,6 +233,58 @@ impl Scene<'_> {
         Ok(())
     }
 
+    /// The pod x/b is isolated for ingress only, so its side of a connection would be allowed as a new one.
+    fn a_repair_ends_the_forbidden_connections_of_the_gap(&self) -> Result<()> {
+        let (server, client) = (&self.members[1], &self.members[3]);
+        let spec =
+            json!({"podSelector": {}, "ingress": [{"ports": [{"port": 92}]}], "egress": [{}]});
+        self.apply(&[policy("gap", &spec)])?;
+        let address = server.addresses[0];
+        let listeners = server.pod.inside(|| {
+            Ok([TcpListener::bind((address, 91))?, TcpListener::bind((address, 92))?])
+        })?;
+        let open = |index: usize| {
+            let to = listeners[index].local_addr()?;
+            let near = client.pod.inside(|| Ok(TcpStream::connect_timeout(&to, 5 * TIMEOUT)?))?;
+            anyhow::Ok([listeners[index].accept()?.0, near])
+        };
+        let mut allowed = eventually("the allowed port", || open(1))?;
+        let host = &self.cluster.node("worker-1").host;
+        let musterd = pid(host, "musterd")?.to_string();
+        let signal = |name: &str| output_of(Command::new("kill").args([name, &musterd]))?.success();
+        signal("-STOP")?;
+        let forbidden = host.script("nft delete table inet muster-policy").and_then(|_| open(0));
+        signal("-CONT")?;
+        let mut forbidden = forbidden?;
+        // The server speaks first.
+        let carries = |[from, to]: &mut [TcpStream; 2]| {
+            to.set_read_timeout(Some(5 * TIMEOUT)).is_ok()
+                && from.write_all(b"x").is_ok()
+                && to.read(&mut [0; 64]).is_ok_and(|length| length > 0)
+        };
+        until("the end of the connection", Duration::from_secs(30), || {
+            if carries(&mut forbidden) { Err("it carries data") } else { Ok(()) }
+        })?;
+        ensure!(!carries(&mut forbidden), "the connection has revived");
+        forbidden.reverse();
+        ensure!(!carries(&mut forbidden), "the client still reaches the server");
+        ensure!(carries(&mut allowed), "an allowed connection has ended");
+        self.kubectl.run("delete -n x networkpolicy gap")?.success().map(drop)
+    }
+
+    fn health_names_a_watch_that_keeps_failing(&self) -> Result<()> {
+        let is_named = || {
+            Ok::<_, anyhow::Error>(
+                self.cluster.run("health")?.out.contains("worker-1 cannot watch"),
+            )
+        };
+        self.cluster.run("service stop kube-apiserver -n cp-1 --yes")?.success()?;
+        eventually("the condition", || is_named()?.then_some(()).context("it is missing"))?;
+        self.cluster.run("service start kube-apiserver -n cp-1")?.success()?;
+        eventually("its end", || (!is_named()?).then_some(()).context("it stays"))?;
+        self.cluster.until_healthy()
+    }
+
     /// The pod on the worker connects all the time. Only its own node can stop that, because its target is not isolated.
     fn a_pod_is_never_open_from_its_start_through_a_restart_and_a_reboot(&mut self) -> Result<()> {
         let (server, address) = (&self.members[2].pod, self.members[2].addresses[0]);
@@ -253,7 +322,7 @@ impl Scene<'_> {
 
     fn health_names_policies_that_are_not_enforced(&self) -> Result<()> {
         let (client, target) = (&self.members[2].pod, (self.members[0].addresses[0], 80));
-        let may_read = "auth can-i list pods --as=system:kube-proxy";
+        let may_read = "auth can-i list networkpolicies --as=system:kube-proxy";
         self.kubectl.until(may_read, "yes")?;
         // The API accepts this block only with a warning, and a later version may refuse it.
         let peers =

@@ -136,6 +136,7 @@ fn inputs(objects: &Objects) -> PolicyInputs {
         let lease = Lease {
             attachment: name.clone(),
             holder: LeaseHolder::Pod { namespace, name, uid: None },
+            port: None,
         };
         addresses(pod)
             .filter(|address| is_near(*address))

@@ -16,7 +16,7 @@ use crate::endpoint::tls::trust::ClusterTrust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
-const WORKER_CALLS: [&str; 10] = [
+const WORKER_CALLS: [&str; 11] = [
     "/muster.node.v1.Node/Report",
     "/muster.node.v1.Node/Watch",
     "/muster.node.v1.Node/FetchConfig",
@@ -26,6 +26,7 @@ const WORKER_CALLS: [&str; 10] = [
     "/muster.node.v1.Node/DescribeRelease",
     "/muster.node.v1.Node/FetchReleaseChunk",
     "/muster.node.v1.Node/JoinKubernetes",
+    "/muster.node.v1.Node/WatchPods",
     "/muster.node.v1.Node/RecordEvent",
 ];
 

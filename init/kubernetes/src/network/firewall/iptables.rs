@@ -31,9 +31,16 @@ pub(super) async fn accept(
     dns: Option<IpAddr>,
 ) -> io::Result<()> {
     let mut chains = parse(&run(iptables, "-S").await?);
-    for AcceptRule { chain, iptables: conditions, .. } in rules {
+    for AcceptRule { chain, iptables: conditions, is_withdrawn, .. } in rules {
         let rule = format!("{conditions} -j ACCEPT");
         let (reached, rest) = chains.split(chain);
+        if *is_withdrawn {
+            if reached.iter().chain(rest).any(|listed| listed.identity == rule) {
+                run(iptables, &format!("-D {chain} {rule}")).await?;
+                chains = parse(&run(iptables, "-S").await?);
+            }
+            continue;
+        }
         if reached.iter().any(|listed| listed.identity == rule) {
             continue;
         }

@@ -62,21 +62,23 @@ fn changes(table: &Listing, rules: &[AcceptRule]) -> String {
             ["family", "table", "name", "hook"].map(|key| text(&chain[key]));
         let (path, (reached, rest)) = (format!("{family} {table} {name}"), chains.split(name));
         let add = match rest.first() {
-            Some(refusal) => format!("insert rule {path} position {}", refusal.position),
-            None if chain["policy"] == "drop" => format!("add rule {path}"),
-            None => continue,
+            Some(refusal) => Some(format!("insert rule {path} position {}", refusal.position)),
+            None => (chain["policy"] == "drop").then(|| format!("add rule {path}")),
         };
         for rule in rules.iter().filter(|rule| rule.chain.eq_ignore_ascii_case(hook)) {
             let comment = format!("muster: {}", rule.nftables);
             let is_it = |listed: &&ListedRule| listed.identity == comment;
             let other_family = if rule.is_ipv6 { "ip" } else { "ip6" };
-            if family == other_family || reached.iter().any(|listed| is_it(&listed)) {
+            let is_reached = reached.iter().any(|listed| is_it(&listed));
+            if family == other_family || is_reached && !rule.is_withdrawn {
                 continue;
             }
-            for hidden in rest.iter().filter(is_it) {
-                _ = writeln!(script, "delete rule {path} handle {}", hidden.position);
+            for stale in reached.iter().chain(rest).filter(is_it) {
+                _ = writeln!(script, "delete rule {path} handle {}", stale.position);
             }
-            _ = writeln!(script, "{add} {} accept comment \"{comment}\"", rule.nftables);
+            if let Some(add) = add.as_ref().filter(|_| !rule.is_withdrawn) {
+                _ = writeln!(script, "{add} {} accept comment \"{comment}\"", rule.nftables);
+            }
         }
     }
     script
@@ -120,7 +122,8 @@ mod tests {
         });
         let all: Vec<_> = [chain].into_iter().chain(rules).collect();
         let (iptables, nftables) = (String::new(), "udp dport 1".to_owned());
-        let wanted = AcceptRule { is_ipv6: false, chain: "INPUT", iptables, nftables };
+        let wanted =
+            AcceptRule { is_ipv6: false, chain: "INPUT", iptables, nftables, is_withdrawn: false };
         changes(&Listing(json!({"nftables": all})), &[wanted])
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::members::MARK;
 use crate::network::local::{BRIDGE_NAME, LocalNetwork, TUNNEL_PORT};
 
 /// Most jumps that are followed. The kernel allows as many.
@@ -16,18 +17,37 @@ pub(super) struct AcceptRule {
     /// Its conditions, exactly as `iptables -S` prints them.
     pub(super) iptables: String,
     pub(super) nftables: String,
+    /// It is deleted instead of added.
+    pub(super) is_withdrawn: bool,
 }
 
-/// Returns the rules of a node. `has_tunnel`: Muster's own table limits the tunnel's port to members.
+/// Returns the rules of a node; one that is withdrawn follows those that replace it. `has_tunnel`: Muster's own table limits the tunnel's port to members.
 pub(super) fn accept_rules(local: &LocalNetwork, has_tunnel: bool) -> Vec<AcceptRule> {
     let mut all = Vec::new();
     for pods in local.cluster.pod_subnets() {
         let is_ipv6 = pods.is_ipv6();
         let (ip, icmp, bits) = if is_ipv6 { ("ip6", "ipv6-icmp", 128) } else { ("ip", "icmp", 32) };
-        let mut add =
-            |chain, iptables, nftables| all.push(AcceptRule { is_ipv6, chain, iptables, nftables });
+        let rule = |chain, iptables, nftables| AcceptRule {
+            is_ipv6,
+            chain,
+            iptables,
+            nftables,
+            is_withdrawn: false,
+        };
+        let mut add = |chain, iptables, nftables| all.push(rule(chain, iptables, nftables));
         add("FORWARD", format!("-s {pods}"), format!("{ip} saddr {pods}"));
-        add("FORWARD", format!("-d {pods}"), format!("{ip} daddr {pods}"));
+        if local.cluster.confines_pods {
+            add(
+                "FORWARD",
+                format!("-d {pods} -m conntrack --ctstate RELATED,ESTABLISHED"),
+                format!("{ip} daddr {pods} ct state established,related"),
+            );
+            add(
+                "FORWARD",
+                format!("-d {pods} -m mark --mark {MARK}/{MARK}"),
+                format!("{ip} daddr {pods} meta mark and {MARK} == {MARK}"),
+            );
+        }
         add("OUTPUT", format!("-d {pods}"), format!("{ip} daddr {pods}"));
         // The probes of `health`, and reports of a smaller MTU.
         add(
@@ -39,6 +59,9 @@ pub(super) fn accept_rules(local: &LocalNetwork, has_tunnel: bool) -> Vec<Accept
             // Pods find their gateway by neighbour discovery.
             let nftables = format!("iifname {BRIDGE_NAME} meta l4proto {icmp}");
             add("INPUT", format!("-i {BRIDGE_NAME} -p {icmp}"), nftables);
+            // They confirm each other from their link-local addresses.
+            let nftables = format!("iifname {BRIDGE_NAME} {ip} daddr {pods} meta l4proto {icmp}");
+            add("FORWARD", format!("-d {pods} -i {BRIDGE_NAME} -p {icmp}"), nftables);
         }
         if let Some(dns) = local.dns().filter(|dns| dns.is_ipv6() == is_ipv6) {
             for over in ["udp", "tcp"] {
@@ -55,6 +78,8 @@ pub(super) fn accept_rules(local: &LocalNetwork, has_tunnel: bool) -> Vec<Accept
                 add(chain, iptables, format!("udp dport {TUNNEL_PORT}"));
             }
         }
+        let from_anywhere = rule("FORWARD", format!("-d {pods}"), format!("{ip} daddr {pods}"));
+        all.push(AcceptRule { is_withdrawn: local.cluster.confines_pods, ..from_anywhere });
     }
     all
 }

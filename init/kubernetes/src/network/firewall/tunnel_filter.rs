@@ -1,46 +1,15 @@
 //! The table that limits the tunnel to members. VXLAN itself accepts a packet from anyone.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::IpAddr;
 
-use crate::host::KubernetesHost;
 use crate::network::local::{BRIDGE_NAME, TUNNEL_NAME, TUNNEL_PORT};
-use crate::network::nft;
-use crate::program;
 
 pub(crate) const TABLE: &str = "muster-tunnel";
 
-/// The table as it was last written.
-#[derive(Debug, Default)]
-pub(super) struct TunnelFilter {
-    script: String,
-    listed: String,
-}
-
-impl TunnelFilter {
-    /// Replaces the table, unless it is as this process has written it for these members.
-    pub(super) async fn apply(
-        &mut self,
-        host: &KubernetesHost,
-        own: IpAddr,
-        members: &BTreeSet<IpAddr>,
-    ) -> io::Result<()> {
-        let (script, nft) = (script(own, members), host.program("nft"));
-        let list = || program::run(&nft, &["list", "table", "inet", TABLE]);
-        if script == self.script && list().await.is_ok_and(|listed| listed == self.listed) {
-            return Ok(());
-        }
-        nft::run(host, &script).await?;
-        // If another program has deleted it already, the next pass writes it again.
-        *self = Self { script, listed: list().await.unwrap_or_default() };
-        Ok(())
-    }
-}
-
 /// Masquerading would give a pod's packet the address of a member, so none is forwarded to the tunnel's port. The outer
 /// packets are not tracked: each connection would take a second and a third entry.
-fn script(own: IpAddr, members: &BTreeSet<IpAddr>) -> String {
+pub(super) fn script(own: IpAddr, members: &BTreeSet<IpAddr>) -> String {
     let (ip, kind) = if own.is_ipv6() { ("ip6", "ipv6_addr") } else { ("ip", "ipv4_addr") };
     let members = members.iter().filter(|other| **other != own && other.is_ipv6() == own.is_ipv6());
     let members: Vec<_> = members.chain([&own]).map(IpAddr::to_string).collect();
