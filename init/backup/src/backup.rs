@@ -1,5 +1,5 @@
 //! A verified backup. A snapshot is etcd's database and then its SHA-256. The database is a whole number of
-//! sectors, by which etcd tells the two apart.
+//! sectors, by which etcd tells the two apart. A snapshot that was cut or padded is told by its meta pages.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek as _, Write as _};
@@ -33,14 +33,26 @@ impl EtcdBackup {
     /// Opens a snapshot, a database, a data directory or a pipe. A packed one takes space in the directory
     /// `scratch` until it is dropped.
     pub fn open(path: &Path, scratch: &Path) -> Result<Self, BackupError> {
-        let file = unpack::open(path, scratch)?;
+        let (file, is_named_db) = unpack::open(path, scratch)?;
+        Self::verify(file, is_named_db)
+    }
+
+    /// Opens what [`Self::database`] has given. It has no checksum, so the caller compares the `digest`.
+    pub fn open_database(path: &Path) -> Result<Self, BackupError> {
+        Self::verify(File::open(path)?, true)
+    }
+
+    fn verify(file: File, may_lack_checksum: bool) -> Result<Self, BackupError> {
         let bolt = BoltFile::open(&file)?;
         let length = file.metadata()?.len();
-        let size = length - length % SECTOR;
-        let has_checksum = length - size == DIGEST_LENGTH as u64;
-        if !has_checksum && size != length {
-            return Err(BackupError::Length(length));
-        }
+        let (size, has_checksum) = match length % SECTOR {
+            rest if rest == DIGEST_LENGTH as u64 => (length - rest, true),
+            0 if !bolt.begins_like_snapshot() => (length, false),
+            0 if has_bytes_at(&file, bolt.size(), length)? => (bolt.size(), true),
+            0 if may_lack_checksum => (length, false),
+            0 => return Err(BackupError::NoChecksum),
+            _ => return Err(BackupError::Length(length)),
+        };
         let digest = sha256((&file).take(size))?;
         if has_checksum {
             let mut stated = [0; DIGEST_LENGTH];
@@ -72,6 +84,28 @@ impl EtcdBackup {
         copy.rewind()?;
         let digest = sha256(&copy)?;
         Ok(copy.write_all(&digest)?)
+    }
+}
+
+/// Returns true if a checksum may be at `offset`, before a padding. bbolt extends its file with zeros.
+fn has_bytes_at(file: &File, offset: u64, length: u64) -> io::Result<bool> {
+    let mut found = [0; DIGEST_LENGTH];
+    if offset < length {
+        file.read_exact_at(&mut found, offset)?;
+    }
+    Ok(found != [0; DIGEST_LENGTH])
+}
+
+/// Copies a database and appends its SHA-256, which makes it a snapshot.
+pub fn copy_with_checksum(mut database: impl Read, mut to: &File) -> io::Result<()> {
+    let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; 64 << 10]);
+    loop {
+        let read = database.read(&mut buffer)?;
+        if read == 0 {
+            return to.write_all(context.finish().as_ref());
+        }
+        context.update(&buffer[..read]);
+        to.write_all(&buffer[..read])?;
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) struct BoltFile<'a> {
     meta: [u8; META_LENGTH],
     page_size: u64,
     page_count: u64,
+    has_twin_metas: bool,
     buckets: BucketEntries,
 }
 
@@ -76,12 +77,26 @@ impl<'a> BoltFile<'a> {
         }
         let second = read_meta(page_size)?;
         let is_second = read_u64(&second, TRANSACTION)? > read_u64(&first, TRANSACTION)?;
+        let has_twin_metas = !is_second && first[ROOT..TRANSACTION] == second[ROOT..TRANSACTION];
         let meta = if is_second { second } else { first };
         let page_count = read_u64(&meta, PAGE_COUNT)?;
         require(page_count.saturating_mul(page_size))?;
-        let mut bolt = Self { file, meta, page_size, page_count, buckets: BTreeMap::new() };
+        let mut bolt =
+            Self { file, meta, page_size, page_count, has_twin_metas, buckets: BTreeMap::new() };
         bolt.buckets = bolt.collect(&meta[ROOT..ROOT + HEADER])?;
         Ok(bolt)
+    }
+
+    /// Returns the bytes of its pages. The file may be longer.
+    pub(crate) fn size(&self) -> u64 {
+        self.page_count * self.page_size
+    }
+
+    /// Returns true if it begins like every snapshot: `Tx.WriteTo` writes one meta page twice, the second time with a
+    /// lower transaction. In a database in use, they are equal only after an empty transaction. etcd 3.4 commits one
+    /// when it stops.
+    pub(crate) fn begins_like_snapshot(&self) -> bool {
+        self.has_twin_metas
     }
 
     /// Returns a bucket for [`Self::walk_back`].

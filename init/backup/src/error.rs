@@ -19,6 +19,11 @@ pub enum BackupError {
     Length(u64),
     #[error("it is corrupt: the SHA-256 checksum at its end does not match its database")]
     Checksum,
+    #[error(
+        "it is a truncated snapshot: the SHA-256 checksum at its end is missing, so changed data would go unnoticed; \
+         if it is a copy of etcd's `member/snap/db`, or you accept that risk, rename it to `db`"
+    )]
+    NoChecksum,
     #[error("its database is corrupt: {0}")]
     Corrupt(&'static str),
     #[error("it is a bbolt database, but not one of etcd")]

@@ -10,7 +10,7 @@ mod secrets;
 mod tests;
 mod unpack;
 
-pub use backup::EtcdBackup;
+pub use backup::{EtcdBackup, copy_with_checksum};
 pub use database::{BackupContents, REVISION_STEP, raise_revision, read_revision};
 pub use error::BackupError;
 pub use secrets::{MissingSecretsKey, check_secrets};

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_backup::{BackupError, EtcdBackup, read_revision};
+use muster_backup::{BackupError, EtcdBackup, copy_with_checksum, read_revision};
 use muster_files::{PRIVATE_MODE, PendingFile};
 use muster_init::units::etcd::client::snapshot::{self, SaveError};
 use muster_init::units::etcd::dir::EtcdDir;
@@ -120,7 +120,7 @@ impl EtcdRestoreController {
         let generation = plan.generation.next().ok_or(PrepareRestoreError::NoMember)?;
         let paths = self.files.clone();
         let mut backup =
-            spawn_blocking(move || EtcdBackup::open(&paths.upload(digest), &paths.work)).await??;
+            spawn_blocking(move || EtcdBackup::open_database(&paths.upload(digest))).await??;
         if backup.digest != digest {
             return Err(PrepareRestoreError::Digest);
         }
@@ -180,7 +180,7 @@ impl EtcdRestoreController {
         }
         let copy = PendingFile::create(to, PRIVATE_MODE)?;
         spawn_blocking(move || {
-            io::copy(&mut File::open(database)?, &mut copy.handle()?)?;
+            copy_with_checksum(File::open(database)?, &copy.handle()?)?;
             copy.commit()?;
             Ok(true)
         })
