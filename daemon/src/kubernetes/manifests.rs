@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_init::releases::ReleaseStore;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, Manifests, reconcile};
+use muster_state::ClusterState;
 use muster_types::ConfigVersion;
 use muster_types::error::chain;
 use tokio::time::sleep;
@@ -103,5 +104,19 @@ async fn pass(
     let state = group.catch_up().await.map_err(|error| chain(&error))?;
     let birth = state.birth().filter(|_| state.config_version() == version);
     let cluster = birth.ok_or("the configuration has changed")?.cluster_id.to_string();
-    reconcile(client, &cluster, manifests).await.map_err(|error| error.to_string())
+    let (begun_in, mut states) = (epoch(&state), group.watch_state());
+    tokio::select! {
+        biased;
+        // A pass that outlasts a restore would take the restored inventory for its own.
+        _ = states.wait_for(|now| epoch(now) != begun_in) => Err("etcd was restored".to_owned()),
+        result = reconcile(client, (&cluster, &begun_in), manifests) => result.map_err(|error| error.to_string()),
+    }
+}
+
+/// Names the last restore and the last recovery; empty if there was neither.
+fn epoch(state: &ClusterState) -> String {
+    match (state.restored_revision(), state.timeline().0) {
+        (0, 0) => String::new(),
+        (revision, timeline) => format!("{revision}/{timeline}"),
+    }
 }

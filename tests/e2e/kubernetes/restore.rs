@@ -25,8 +25,13 @@ fn a_running_cluster_returns_to_its_backup_and_its_watchers_follow() {
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
         kubectl.run("create secret generic kept --from-literal=word=hunter2")?.success()?;
+        set_manifests(&cluster, &config_map("name: add-on", "a"), &[])?;
+        kubectl.until("get configmap add-on -o name", "configmap/add-on")?;
+        until_applied(&cluster)?;
         let file = cluster.operator.dir().join("snapshot").display().to_string();
         cluster.ctl(&["etcd", "snapshot", &file])?.success()?;
+        set_manifests(&cluster, &config_map("name: successor", "b"), &[])?;
+        kubectl.until("get configmap add-on --ignore-not-found", "")?;
         kubectl.run("delete secret kept")?.success()?;
         let line = "create secret generic later -o jsonpath={.metadata.resourceVersion}";
         let seen = kubectl.run(line)?.success()?;
@@ -35,6 +40,9 @@ fn a_running_cluster_returns_to_its_backup_and_its_watchers_follow() {
         cluster.until_shown("logs musterd", "restarting the API server after a restore")?;
         kubectl.until(READ_SECRET, "hunter2")?;
         kubectl.until("get secret later --ignore-not-found", "")?;
+        // The pass that applies the one would delete the other.
+        kubectl.until("get configmap successor -o name", "configmap/successor")?;
+        until_applied(&cluster)?;
         let watch =
             format!("get --raw /api/v1/secrets?watch=1&timeoutSeconds=5&resourceVersion={seen}");
         until_shown("too old resource version", || kubectl.run(&watch))?;
@@ -42,6 +50,7 @@ fn a_running_cluster_returns_to_its_backup_and_its_watchers_follow() {
         eventually("the workload", || kubectl.run("apply -f web.yaml")?.success())?;
         kubectl.until("get deployment web -o jsonpath={.status.readyReplicas}", "1")?;
         cluster.until_healthy()?;
+        kubectl.run("get configmap add-on")?.success()?;
 
         // etcd itself goes on answering reads.
         cluster.raise_etcd_alarm("cp-1", "CORRUPT")?;

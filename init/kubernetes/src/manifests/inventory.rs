@@ -16,6 +16,9 @@ pub const KEPT_KINDS: [&str; 4] =
 pub(super) struct Inventory {
     /// Id of the cluster whose configuration had them.
     cluster: String,
+    /// The restores and recoveries that the cluster had had; empty for none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    epoch: String,
     objects: Vec<Record>,
 }
 
@@ -51,7 +54,21 @@ impl Inventory {
         if self.cluster == cluster {
             self
         } else {
-            Self { cluster: cluster.to_owned(), objects: Vec::new() }
+            Self { cluster: cluster.to_owned(), ..Self::default() }
+        }
+    }
+
+    /// Forgets the objects that are not desired, if the inventory is from before a restore or a recovery. Then etcd and
+    /// the configuration are of different times, and nobody has asked to delete the difference.
+    pub(super) fn enter_epoch<'a>(
+        &mut self,
+        epoch: &str,
+        desired: impl Iterator<Item = &'a ManifestObject>,
+    ) {
+        if self.epoch != epoch {
+            let names: BTreeSet<_> = desired.map(|object| &object.name).collect();
+            self.objects.retain(|known| names.contains(&known.name));
+            epoch.clone_into(&mut self.epoch);
         }
     }
 
@@ -165,6 +182,19 @@ mod tests {
     fn a_restored_cluster_deletes_nothing() {
         assert_eq!(inventory().of_cluster("one"), inventory());
         assert!(obsolete(&inventory().of_cluster("two"), &[]).is_empty());
+    }
+
+    /// The bug: a restore brought a deleted add-on back, and Muster deleted it again.
+    #[test]
+    fn after_a_restore_only_objects_that_leave_the_manifests_later_are_deleted() {
+        let (mut inventory, stays) = (inventory(), object("", "a", "first"));
+        inventory.enter_epoch("first restore", [&stays].into_iter());
+        assert!(obsolete(&inventory, &[&stays]).is_empty());
+        inventory.enter_epoch("first restore", [].into_iter());
+        assert_eq!(obsolete(&inventory, &[]), ["uid-a"]);
+        assert!(!inventory.objects[0].is_kept());
+        inventory.enter_epoch("second restore", [].into_iter());
+        assert!(obsolete(&inventory, &[]).is_empty());
     }
 
     #[test]

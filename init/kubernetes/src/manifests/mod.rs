@@ -40,17 +40,19 @@ struct Pass<'a> {
     problems: BTreeMap<String, String>,
 }
 
-/// Makes one pass for the cluster with this id. Returns the first problem of each manifest.
+/// Makes one pass for the cluster with this id. `epoch` changes with each restore or recovery. Returns
+/// the first problem of each manifest.
 ///
 /// # Errors
 /// The inventory could not be read or written. The pass can be repeated.
 pub async fn reconcile(
     client: &mut KubernetesApiClient,
-    cluster: &str,
+    (cluster, epoch): (&str, &str),
     manifests: &Manifests,
 ) -> Result<BTreeMap<String, String>, ApiError> {
     let mut stored = StoredInventory::read(client, cluster).await?;
     let mut inventory = stored.inventory.clone();
+    inventory.enter_epoch(epoch, manifests.objects.iter().map(|(_, object)| object));
     let mut changed: Vec<_> =
         manifests.objects.iter().filter(|(_, object)| !inventory.has(object)).collect();
     changed.sort_by_key(|(_, object)| !FIRST_KINDS.contains(&object.name.kind.as_str()));
