@@ -108,6 +108,9 @@ impl NodeStatusProvider {
             let status = match self.waiting_for() {
                 None => ServiceStatus::Ready,
                 Some(condition) if is_member => ServiceStatus::Joined(condition),
+                Some(condition) if self.status.get(|node| node.is_rejected) => {
+                    ServiceStatus::Rejected(condition)
+                }
                 Some(condition) => ServiceStatus::Outside(condition),
             };
             if told.as_ref() != Some(&status) && status.publish() {

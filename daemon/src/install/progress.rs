@@ -39,7 +39,7 @@ pub(super) fn follow(wait: Option<Duration>, say: &dyn Fn(&str)) -> Result<Strin
         let elapsed =
             if wait.is_some() { started } else { first_status.unwrap_or(started) }.elapsed();
         if let Some(outcome) = outcome(status.as_ref(), elapsed, wait) {
-            return outcome.map_err(FatalError::Missing);
+            return outcome;
         }
         if let Some(status) = status.filter(|status| last.as_ref() != Some(status)) {
             say(&format!("the node {status}"));
@@ -54,24 +54,40 @@ fn outcome(
     status: Option<&ServiceStatus>,
     elapsed: Duration,
     wait: Option<Duration>,
-) -> Option<Result<String, String>> {
+) -> Option<Result<String, FatalError>> {
     let limit = match status {
         Some(ServiceStatus::Ready) => {
             return Some(Ok("the node has joined and is ready".to_owned()));
         }
-        Some(ServiceStatus::Outside(_)) => OUTSIDE_TIMEOUT,
+        // A member that has just started accepts no token, so a rejection gets the same time.
+        Some(ServiceStatus::Outside(_) | ServiceStatus::Rejected(_)) => OUTSIDE_TIMEOUT,
         Some(ServiceStatus::Joined(_)) | None => MEMBER_TIMEOUT,
     };
     let state = status.map_or_else(|| "reports no status".to_owned(), ToString::to_string);
     let line = format!(
         "installed; the node {state}\nit continues by itself; see `systemctl status musterd`"
     );
-    (elapsed >= wait.unwrap_or(limit)).then(|| if wait.is_some() { Err(line) } else { Ok(line) })
+    (elapsed >= wait.unwrap_or(limit)).then(|| match status {
+        Some(ServiceStatus::Rejected(_)) => Err(FatalError::Machine(format!(
+            "installed, but the node {state}\ncorrect that, and repeat this command; the service goes on trying"
+        ))),
+        Some(_) if wait.is_none() => Ok(line),
+        _ => Err(FatalError::Missing(line)),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_stays_rejected_or_silent_fails_the_installation() {
+        let rejected = ServiceStatus::Rejected("a valid token".into());
+        assert!(outcome(Some(&rejected), Duration::ZERO, None).is_none());
+        let failed = outcome(Some(&rejected), OUTSIDE_TIMEOUT, None);
+        assert!(matches!(failed, Some(Err(FatalError::Machine(_)))), "{failed:?}");
+        outcome(None, MEMBER_TIMEOUT, None).unwrap().unwrap_err();
+    }
 
     #[test]
     fn the_first_founder_returns_early_unless_it_is_told_to_wait() {
@@ -83,9 +99,9 @@ mod tests {
                 .unwrap()
                 .contains("waits for 2 more")
         );
-        assert_eq!(outcome(Some(&joined), OUTSIDE_TIMEOUT, None), None);
+        assert!(outcome(Some(&joined), OUTSIDE_TIMEOUT, None).is_none());
         let wait = Some(MEMBER_TIMEOUT);
-        assert_eq!(outcome(Some(&alone), OUTSIDE_TIMEOUT, wait), None);
+        assert!(outcome(Some(&alone), OUTSIDE_TIMEOUT, wait).is_none());
         outcome(Some(&alone), MEMBER_TIMEOUT, wait).unwrap().unwrap_err();
         outcome(Some(&ServiceStatus::Ready), Duration::ZERO, wait).unwrap().unwrap();
     }

@@ -13,6 +13,7 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 
 const READY: &str = "ready";
 const JOINED: &str = "has joined, waits for ";
+const REJECTED: &str = "is rejected, waits for ";
 const OUTSIDE: &str = "waits for ";
 
 /// How far a node has come. Each text reads well after "waits for".
@@ -20,6 +21,8 @@ const OUTSIDE: &str = "waits for ";
 pub(crate) enum ServiceStatus {
     /// It does not run as a member yet.
     Outside(String),
+    /// Like `Outside`, and other nodes reject its token, name or identity.
+    Rejected(String),
     Joined(String),
     Ready,
 }
@@ -51,6 +54,7 @@ impl ServiceStatus {
     pub(crate) fn read(line: &str) -> Option<Self> {
         let after = |prefix| line.strip_prefix(prefix).map(str::to_owned);
         let waiting = after(JOINED).map(Self::Joined).or_else(|| after(OUTSIDE).map(Self::Outside));
+        let waiting = waiting.or_else(|| after(REJECTED).map(Self::Rejected));
         waiting.or_else(|| (line == READY).then_some(Self::Ready))
     }
 }
@@ -61,6 +65,7 @@ impl fmt::Display for ServiceStatus {
         match self {
             Self::Outside(condition) => write!(f, "{OUTSIDE}{}", sanitize(condition)),
             Self::Joined(condition) => write!(f, "{JOINED}{}", sanitize(condition)),
+            Self::Rejected(condition) => write!(f, "{REJECTED}{}", sanitize(condition)),
             Self::Ready => f.write_str(READY),
         }
     }
@@ -68,11 +73,16 @@ impl fmt::Display for ServiceStatus {
 
 #[cfg(test)]
 mod tests {
-    use super::ServiceStatus::{self, Joined, Outside, Ready};
+    use super::ServiceStatus::{self, Joined, Outside, Ready, Rejected};
 
     #[test]
     fn a_status_is_one_line_and_is_read_as_it_was_written() {
-        for status in [Ready, Joined("etcd".to_owned()), Outside("ready".to_owned())] {
+        for status in [
+            Rejected("a token".to_owned()),
+            Ready,
+            Joined("etcd".to_owned()),
+            Outside("ready".to_owned()),
+        ] {
             assert_eq!(ServiceStatus::read(&status.to_string()), Some(status));
         }
         assert_eq!(Outside("a\nb".to_owned()).to_string(), "waits for a b");

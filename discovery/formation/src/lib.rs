@@ -135,6 +135,7 @@ pub struct Formation {
     requests: mpsc::Sender<Request>,
     candidate: watch::Receiver<hello::Candidate>,
     formed: watch::Receiver<Option<FormationOutcome>>,
+    is_rejected: watch::Receiver<bool>,
 }
 
 enum Request {
@@ -208,6 +209,7 @@ pub fn prepare<N: PeerDialer>(
         requests,
         candidate: task.candidate.subscribe(),
         formed: task.formed.subscribe(),
+        is_rejected: task.is_rejected.subscribe(),
     };
     Ok((handle, task))
 }
@@ -251,6 +253,11 @@ impl Formation {
     /// This node's own announcement, with the condition that it waits for; updated continuously.
     pub fn candidate(&self) -> watch::Receiver<hello::Candidate> {
         self.candidate.clone()
+    }
+
+    /// True while other nodes reject this node's token, name or identity.
+    pub fn is_rejected(&self) -> watch::Receiver<bool> {
+        self.is_rejected.clone()
     }
 
     /// Waits until this node belongs to a cluster. `None` if formation was stopped before.

@@ -12,6 +12,9 @@ use muster_types::PublicKey;
 pub enum PeerUnreachable {
     #[error("{0}")]
     Failed(String),
+    /// It holds another token. Nothing proves that.
+    #[error("{0}")]
+    TokenUnknown(String),
     /// It belongs to a cluster of this node's token, but refused the token.
     #[error("{0}")]
     TokenRefused(String),

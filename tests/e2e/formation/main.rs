@@ -4,4 +4,5 @@ mod birth;
 mod birth_faults;
 mod joins;
 mod permits;
+mod rejection;
 mod second_cluster;

@@ -42,6 +42,8 @@ use crate::raft::RaftGroup;
 #[derive(Debug, Clone)]
 pub struct NodeStatus {
     pub stage: NodeLifecycleStage,
+    /// While it is no member: other nodes reject its token, name or identity.
+    pub is_rejected: bool,
     /// The cluster that this node belongs to. Known before the member's tasks start.
     pub cluster: Option<ClusterId>,
     /// On a worker: true while a control-plane node answers. A control-plane node's connectivity is
@@ -127,6 +129,7 @@ impl StatusWriter {
             stage: NodeLifecycleStage::Forming {
                 waiting_for: Some("its tasks to start".to_owned()),
             },
+            is_rejected: false,
             cluster,
             connected: false,
             group: None,
@@ -157,6 +160,10 @@ impl StatusWriter {
     /// Sets the condition that formation waits for.
     pub fn set_waiting_for(&self, waiting_for: Option<String>) {
         self.set(|node| &mut node.stage, NodeLifecycleStage::Forming { waiting_for });
+    }
+
+    pub fn set_rejected(&self, is_rejected: bool) {
+        self.set(|node| &mut node.is_rejected, is_rejected);
     }
 
     pub fn set_cluster(&self, cluster: ClusterId) {

@@ -160,6 +160,7 @@ impl MemberRuntime {
         formation: &muster_formation::Formation,
     ) -> Option<FormationOutcome> {
         let mut candidate = formation.candidate();
+        let mut is_rejected = formation.is_rejected();
         let (formed, closing) = (formation.formed(), self.close_operators());
         tokio::pin!(formed, closing);
         let mut logged = logged_reasons::LoggedReasons::new();
@@ -171,6 +172,7 @@ impl MemberRuntime {
             let waiting_for = Some(words).filter(|words| !words.is_empty());
             let waiting_for = waiting_for.map(|words| words + &sources);
             self.status.set_waiting_for(waiting_for.clone());
+            self.status.set_rejected(*is_rejected.borrow_and_update());
             if let Some(waiting_for) = waiting_for.filter(|_| is_news) {
                 info!(waiting_for, "not a member yet");
             }
@@ -178,6 +180,7 @@ impl MemberRuntime {
                 biased;
                 formed = &mut formed => return formed,
                 Ok(()) = candidate.changed() => {}
+                Ok(()) = is_rejected.changed() => {}
                 () = &mut closing => {}
             }
         }

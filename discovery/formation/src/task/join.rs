@@ -56,6 +56,12 @@ impl<N: PeerDialer> FormationTask<N> {
         now: Instant,
     ) -> Result<(), FormationError> {
         self.planner.set_join_pending(false);
+        if let Ok(JoinReply { outcome, .. }) = &reply {
+            self.rejections.on_join_reply(match outcome {
+                Some(Outcome::Refused(refusal)) => Some(refusal.reason()),
+                _ => None,
+            });
+        }
         let mut admission = None;
         let result = match reply.map(|reply| reply.outcome) {
             Err(why) => JoinResult::Failed(why),

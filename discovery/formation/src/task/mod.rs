@@ -4,6 +4,7 @@
 mod birth;
 mod join;
 mod join_retry;
+mod rejection;
 mod requests;
 mod signing;
 mod timing;
@@ -68,6 +69,8 @@ pub struct FormationTask<N: PeerDialer> {
     /// networks are not abandoned repeatedly.
     abandoned_births: u32,
     joining: JoinRetry,
+    rejections: rejection::Rejections,
+    pub(super) is_rejected: watch::Sender<bool>,
     peer_requests: PeerRequests,
     /// The signed form of the last permit that the planner took, for its peers.
     permit: Option<hello::Permit>,
@@ -103,6 +106,8 @@ impl<N: PeerDialer> FormationTask<N> {
             settle_deadline,
             abandoned_births: 0,
             joining: JoinRetry::new(now),
+            rejections: rejection::Rejections::default(),
+            is_rejected: watch::Sender::new(false),
             peer_requests: PeerRequests::new(),
             permit: None,
             waiting_for,
@@ -261,8 +266,9 @@ impl<N: PeerDialer> FormationTask<N> {
         match done.answer {
             JobOutcome::Greeted { address, reply: Err(why) } => {
                 self.planner.on_dial_failed(address, why.to_string(), now);
+                self.rejections.on_dial_failed(&why, now);
                 match why {
-                    PeerUnreachable::Failed(_) => {}
+                    PeerUnreachable::Failed(_) | PeerUnreachable::TokenUnknown(_) => {}
                     PeerUnreachable::TokenRefused(why) => self.planner.on_token_refused(why, now),
                     PeerUnreachable::TokenUndecided(why) => {
                         self.planner.on_token_undecided(why, now);
@@ -360,6 +366,13 @@ impl<N: PeerDialer> FormationTask<N> {
 
     /// Publishes this node's current description.
     fn publish(&mut self) {
+        let now = clock();
+        let has_peer = self
+            .planner
+            .present(now)
+            .any(|(_, peer)| peer.candidate.role == muster_types::Role::ControlPlane);
+        let is_rejected = self.rejections.is_rejected(has_peer, now);
+        self.is_rejected.send_if_modified(|old| std::mem::replace(old, is_rejected) != is_rejected);
         let record = self.birth.record();
         let state = match &record.commitment {
             BirthCommitment::None => CandidateCommitment::Fresh,
