@@ -45,7 +45,7 @@ refuses 'too large' upgrade changed.release
 # A node that answers late refuses only within the rollout.
 ctl rollout abort
 repack etcd "jq '.etcd = \"3.6.5\"' os >new && mv new os"
-refuses 'add --upgrade-etcd' upgrade changed.release
+refuses 'etcd from .* to 3.6.5' upgrade changed.release
 # The header of a program for arm64.
 repack arm64 "printf '\\177ELF\\2\\1\\1\\0\\0\\0\\0\\0\\0\\0\\0\\0\\2\\0\\267\\0' >musterd"
 refuses 'aarch64' upgrade changed.release

@@ -92,6 +92,7 @@ impl Audit {
             out.flush()
         })
         .await
+        .map(drop)
     }
 
     fn selects(&self, entry: &AuditEntry, now: i64) -> bool {

@@ -16,7 +16,7 @@ use super::status::NodeView;
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallError, CallIdempotency, GrpcClient, NodeAnswers};
 use crate::clock::{format_relative, now};
-use crate::output::{Printer, Render, or_dash, print_notice, table};
+use crate::output::{Printer, Render, or_dash, table};
 
 /// Number of entries of the audit log to show.
 const MAX_CHANGES: usize = 10;
@@ -53,20 +53,18 @@ impl Describe {
             Err(error) => return Err(error.into()),
         };
         let mut status = status.unwrap_or_default();
-        let changes = match fetch_changes(api, &member.name).await {
-            Ok(changes) => changes,
-            Err(error) => {
-                print_notice(&chain(&error));
-                Vec::new()
-            }
+        let (changes, failure) = match fetch_changes(api, &member.name).await {
+            Ok(changes) => (changes, None),
+            Err(error) => (Vec::new(), Some(error.into())),
         };
-        Ok(out.show(&NodeDetails {
+        let shown = out.show(&NodeDetails {
             now: now(),
             member: member.into(),
             config: status.config.take().map(ConfigView::from),
             status: status.into(),
             changes: changes.into_iter().map(EntryView::from).collect(),
-        })?)
+        });
+        super::answers::verdict(shown, failure, out)
     }
 }
 

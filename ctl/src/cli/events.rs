@@ -7,7 +7,7 @@ use muster_messages::operator::AuditEntry;
 use muster_types::UnixMillis;
 use serde::Serialize;
 
-use super::failure::CommandFailure;
+use super::failure::{CommandFailure, ExitCode, Incomplete};
 use super::follow::{Source, read_entries};
 use super::parse::{self, TailLines};
 use crate::client::{ApiClient, CallError};
@@ -59,7 +59,7 @@ impl Events {
                 .is_none_or(|nodes| words.any(|word| nodes.iter().any(|node| node == word)))
         };
         let (mut cursor, mut events) = (self.after.unwrap_or(0), Vec::new());
-        read_entries(api, Source::PastEvents, cursor, |event| {
+        let has_gap = read_entries(api, Source::PastEvents, cursor, |event| {
             cursor = event.index;
             unknown.take_if(|_| selects(&event));
             let age = UnixMillis::from(now())
@@ -77,7 +77,9 @@ impl Events {
             events.drain(..events.len().saturating_sub(tail as usize));
         }
         if !self.follow {
-            return Ok(out.show(&EventsView { events })?);
+            out.show_before_verdict(&EventsView { events })?;
+            let gap = has_gap.then(|| "events after the cursor were dropped".to_owned());
+            return Incomplete::check(gap.as_slice(), ExitCode::Failed);
         }
         events.iter().try_for_each(|event| out.item(event))?;
         out.flush()?;
@@ -88,6 +90,7 @@ impl Events {
             out.flush()
         })
         .await
+        .map(drop)
     }
 }
 

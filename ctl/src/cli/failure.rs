@@ -39,6 +39,31 @@ pub(crate) trait CommandError: Error {
     fn exit_code(&self) -> ExitCode;
 }
 
+/// Error of a command that has shown or written its result, which lacks a part.
+#[derive(Debug, thiserror::Error)]
+#[error("the result is incomplete: {what}")]
+pub(crate) struct Incomplete {
+    what: String,
+    code: ExitCode,
+}
+
+impl Incomplete {
+    /// Fails with `code` if any part is `missing`.
+    pub(crate) fn check(missing: &[String], code: ExitCode) -> Result<(), CommandFailure> {
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(Self { what: missing.join("\n"), code }.into())
+        }
+    }
+}
+
+impl CommandError for Incomplete {
+    fn exit_code(&self) -> ExitCode {
+        self.code
+    }
+}
+
 /// Reason why a command failed.
 #[derive(Debug)]
 pub(crate) enum CommandFailure {

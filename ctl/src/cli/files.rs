@@ -7,7 +7,7 @@ use muster_messages::operator::{ReadFileReply, ReadFileRequest};
 use serde::Serialize;
 
 use super::answers::show_answers;
-use super::failure::CommandFailure;
+use super::failure::{CommandFailure, ExitCode, Incomplete};
 use super::streams::LinePrinter;
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::clock::rfc3339;
@@ -70,7 +70,14 @@ impl Ls {
                 .await
             })
             .await?;
-        show_answers(answered, out, FilesView::of)
+        let cut = answered.answers.iter().filter(|(_, reply)| reply.left_out > 0);
+        let left_out: Vec<_> = cut
+            .map(|(node, reply)| {
+                format!("{node} has {} more files than a reply holds", reply.left_out)
+            })
+            .collect();
+        show_answers(answered, out, FilesView::of)?;
+        Incomplete::check(&left_out, ExitCode::Failed)
     }
 }
 
@@ -105,8 +112,6 @@ impl Read {
 #[derive(Debug, Serialize)]
 struct FilesView {
     files: Vec<FileView>,
-    #[serde(skip)]
-    left_out: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -126,14 +131,11 @@ struct FileView {
 
 impl FilesView {
     fn of(nodes: Vec<(String, ListFilesReply)>) -> Self {
-        let (mut files, mut left_out) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
         for (node, reply) in nodes {
-            if reply.left_out > 0 {
-                left_out.push(format!("{node} has {} more.", reply.left_out));
-            }
             files.extend(reply.files.into_iter().map(|file| FileView::of(node.clone(), file)));
         }
-        Self { files, left_out }
+        Self { files }
     }
 }
 
@@ -162,9 +164,5 @@ impl Render for FilesView {
             ]
         });
         table(["NODE", "KIND", "MODE", "USER", "GROUP", "SIZE", "MODIFIED", "NAME"], rows)
-    }
-
-    fn prose(&self) -> String {
-        self.left_out.join("\n")
     }
 }

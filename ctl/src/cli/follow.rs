@@ -22,13 +22,13 @@ pub(super) enum Source {
     PastEvents,
 }
 
-/// Passes each entry after the log index `read` to `show`.
+/// Passes each entry after the log index `read` to `show`. Returns true if the cluster no longer had all of them.
 pub(super) async fn read_entries(
     api: &mut ApiClient,
     source: Source,
     mut read: u64,
     mut show: impl FnMut(AuditEntry) -> io::Result<()>,
-) -> Result<(), CommandFailure> {
+) -> Result<bool, CommandFailure> {
     let follow = source != Source::PastEvents;
     let what = if source == Source::Audit { "follow the audit log" } else { "read the events" };
     let open = async |client: &mut GrpcClient, request: Request<u64>| match source {
@@ -38,6 +38,7 @@ pub(super) async fn read_entries(
         }
     };
     let (mut is_interrupted, mut knows_of_gap) = (false, read == 0 && !follow);
+    let mut has_gap = false;
     loop {
         let mut replies = match api.call(CallIdempotency::Idempotent, what, read, open).await {
             Err(error)
@@ -59,6 +60,7 @@ pub(super) async fn read_entries(
                     if !std::mem::replace(&mut knows_of_gap, reply.is_incomplete)
                         && reply.is_incomplete
                     {
+                        has_gap = true;
                         print_notice("the cluster does not keep all entries since the last one");
                     }
                     reply.entries.into_iter().try_for_each(&mut show)?;
@@ -69,7 +71,7 @@ pub(super) async fn read_entries(
                 {
                     return Err(api.refused(what, status.message()).into());
                 }
-                Ok(None) if !follow => return Ok(()),
+                Ok(None) if !follow => return Ok(has_gap),
                 Ok(None) | Err(_) => break,
             }
         }

@@ -1,12 +1,13 @@
 //! `logs`: the log of a unit or of `musterd`, of one or several nodes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::{LogsReply, LogsRequest};
 use muster_types::text::counted;
 
-use super::failure::CommandFailure;
+use super::failure::{CommandFailure, ExitCode, Incomplete};
 use super::streams::{LinePrinter, show_streams};
 use super::{candidates, parse};
 use crate::client::{ApiClient, CallIdempotency};
@@ -70,9 +71,11 @@ impl Logs {
                 .await
             })
             .await?;
+        let mut gaps = BTreeSet::new();
         let shown = show_streams(opened, what, out, |out, node, reply: LogsReply| {
             let LogsReply { skipped_lines, text } = reply;
             if skipped_lines > 0 {
+                gaps.insert(format!("lines of {node} were skipped"));
                 print_notice(&format!(
                     "{node}: {} skipped: the log was deleted before it was read",
                     counted(skipped_lines, "line")
@@ -83,6 +86,7 @@ impl Logs {
         .await;
         let finished = printer.finish(out);
         shown?;
-        Ok(finished?)
+        finished?;
+        Incomplete::check(&Vec::from_iter(gaps), ExitCode::Failed)
     }
 }

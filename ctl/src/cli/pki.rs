@@ -12,7 +12,7 @@ use muster_messages::operator::{
 };
 use serde::Serialize;
 
-use super::failure::{CommandError, CommandFailure, ExitCode};
+use super::failure::{CommandError, CommandFailure, ExitCode, Incomplete};
 use super::rollout::Start;
 use super::{key_file, parse};
 use crate::client::{ApiClient, CallIdempotency};
@@ -144,7 +144,10 @@ impl PkiCommand {
             )
             .await?;
         reply.nodes = api.keep_target_nodes(reply.nodes, |node| &node.node).await?;
-        Ok(out.show(&PkiView::of(reply, now()))?)
+        let silent = reply.nodes.iter().filter(|node| !node.unreachable.is_empty());
+        let silent: Vec<_> = silent.map(|node| format!("{} did not answer", node.node)).collect();
+        out.show_before_verdict(&PkiView::of(reply, now()))?;
+        Incomplete::check(&silent, ExitCode::Unreachable)
     }
 }
 

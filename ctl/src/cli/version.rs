@@ -144,7 +144,8 @@ impl Render for VersionView {
                 if behind.is_empty() {
                     format!(
                         "Every control-plane node supports feature level {newest}. `musterctl upgrade \
-                         finish` enables it; then none can return to an older version."
+                         finish` enables it for good. `musterctl rollback --dry-run` shows whether the nodes can \
+                         still return to an older version."
                     )
                 } else {
                     format!(

@@ -32,6 +32,13 @@ const STAGING: &str = ".fetch";
 /// Directory whose lock guards the cache. The cache itself may be the directory to fill, which is locked already.
 const CACHE_LOCK: &str = "lock";
 
+/// Returns the version with which a binary was fetched into a directory.
+pub(crate) fn recorded_version(directory: &Path, binary: &str) -> Option<String> {
+    let record = fs::read(directory.join(RECORD)).ok()?;
+    let fetched: Vec<FetchedComponent> = serde_json::from_slice(&record).ok()?;
+    fetched.into_iter().find(|one| one.files.contains(binary)).map(|one| one.version)
+}
+
 /// An entry of `components.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

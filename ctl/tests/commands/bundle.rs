@@ -1,4 +1,4 @@
-//! `debug bundle`: a part that is missing is named, and does not stop it.
+//! `debug bundle`: a part that is missing is named, does not stop it, and fails the command.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -17,7 +17,9 @@ fn a_bundle_has_what_answers_and_names_what_does_not() {
     let cluster = user.init();
     let node = MockNode::start(&cluster);
     let bundle = ["debug", "bundle", "case.tar.gz", "-o", "json"];
-    let written = user.run_at(&[node.address], &bundle).json();
+    let incomplete = user.run_at(&[node.address], &bundle);
+    assert_eq!(incomplete.code, 1, "{incomplete:?}");
+    let written: serde_json::Value = serde_json::from_str(&incomplete.out).unwrap();
     assert_eq!(written["nodes"], serde_json::json!(["cp-1", "worker-1", "cp-2"]));
     assert_eq!(mode(&user.path("case.tar.gz")), 0o600);
 
@@ -43,7 +45,7 @@ fn a_bundle_has_what_answers_and_names_what_does_not() {
     let key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     let output = user.run_at(&[node.address], &[&encrypted[..], &[key]].concat());
     assert!(output.err.contains(".tar.gz.age ("), "{output:?}");
-    assert!(output.err.contains("It is incomplete: "), "{output:?}");
+    assert!(output.err.contains("the result is incomplete: "), "{output:?}");
 }
 
 /// Regression: without a majority, the calls that need a leader used all the time.

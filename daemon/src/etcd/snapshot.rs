@@ -26,6 +26,8 @@ pub enum SnapshotError {
     Client(#[from] CreateEtcdClientError),
     #[error(transparent)]
     Call(#[from] EtcdCallError),
+    #[error("{0}")]
+    NoSource(String),
     #[error("etcd has a CORRUPT alarm; see `musterctl etcd alarms`")]
     Corrupt,
     #[error("cannot inspect the disk of {}", path.display())]

@@ -24,7 +24,7 @@ pub use chunks::{CHUNK, ChunkHasher};
 pub use digest::{Digest, DigestError};
 pub use manifest::{
     Architecture, ComponentName, IMAGES, MAX_SIZE, ManifestError, NameError, OBJECTS,
-    PackedProgram, RUNTIME, ReleaseChunk, ReleaseComponent, ReleaseManifest,
+    PackedProgram, RUNTIME, ReleaseChunk, ReleaseComponent, ReleaseManifest, VERSIONED_PROGRAMS,
 };
 pub use semver::Version;
 pub use signature::{

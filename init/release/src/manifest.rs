@@ -1,6 +1,6 @@
 //! The manifest: the contents of a release, and the versions that may be upgraded to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -37,6 +37,10 @@ pub const OBJECTS: &str = "objects";
 /// than [`MAX_COMPONENTS`] components.
 pub const RUNTIME: &str = "runtime";
 
+/// The programs for which a manifest states a version. `bridge` stands for the CNI plugins.
+pub const VERSIONED_PROGRAMS: [&str; 4] = [ETCD, "containerd", "runc", "bridge"];
+const ETCD: &str = "etcd";
+
 /// The contents of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -54,6 +58,9 @@ pub struct ReleaseManifest {
     /// Version of its programs of Kubernetes; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Version>,
+    /// Versions of its [`VERSIONED_PROGRAMS`], as far as its builder knew them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, Version>,
     components: Vec<ReleaseComponent>,
 }
 
@@ -172,6 +179,7 @@ impl ReleaseManifest {
             upgrade_from,
             blocked,
             kubernetes,
+            versions: BTreeMap::new(),
             components,
         }
     }
@@ -237,6 +245,7 @@ impl ReleaseManifest {
     /// Returns the first rule that the manifest breaks.
     fn problem(&self) -> Option<String> {
         let versions = [&self.version, &self.upgrade_from].into_iter().chain(&self.blocked);
+        let versions = versions.chain(self.versions.values());
         if versions.chain(&self.kubernetes).any(|version| version.to_string().len() > MAX_VERSION) {
             return Some(format!("a version has more than {MAX_VERSION} bytes"));
         }
@@ -313,6 +322,19 @@ impl ReleaseManifest {
     pub fn has_program(&self, name: &str) -> bool {
         let mut packed = self.components.iter().flat_map(|component| &component.packed);
         self.component(name).is_some() || packed.any(|program| program.name.as_str() == name)
+    }
+
+    /// Returns the programs that an upgrade replaces, each with its version if that is stated. `kubelet` stands for
+    /// Kubernetes.
+    pub fn program_versions(&self) -> BTreeMap<String, Option<Version>> {
+        let is_image = self.has_program(OS);
+        let own = VERSIONED_PROGRAMS.into_iter();
+        let own = own.filter(|name| self.has_program(name) || is_image && *name == ETCD);
+        own.map(|name| (name, self.versions.get(name)))
+            .chain([(if is_image { OS } else { MUSTERD }, Some(&self.version))])
+            .chain(self.kubernetes.iter().map(|version| (kubernetes::KUBELET, Some(version))))
+            .map(|(name, version)| (name.to_owned(), version.cloned()))
+            .collect()
     }
 
     /// Returns the chunks of all programs. A chunk's number is its position here.

@@ -36,9 +36,8 @@ fn back_up_without_quorum(cluster: &LabCluster, out: &std::path::Path) -> Result
     }
     ensure!(std::fs::read_dir(out)?.next().is_none(), "something was written");
     std::fs::remove_file(obstacle)?;
-    for args in commands {
-        cluster.ctl_at("cp-1", args)?.success()?;
-    }
+    cluster.ctl_at("cp-1", commands[0])?.failure(3)?;
+    cluster.ctl_at("cp-1", commands[1])?.success()?;
     run("etcdctl", &["snapshot", "status", &snapshot])?;
     let certificate = path("early/client.crt");
     let lasts =
@@ -87,7 +86,11 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
                 "{audit}"
             );
             for entry in done {
-                ensure!(entry["outcome"] == "ok", "{entry}");
+                // No quorum has confirmed the snapshot, so it does not count as a backup.
+                ensure!(
+                    (entry["outcome"] == "ok") != (entry["action"] == "etcd-snapshot"),
+                    "{entry}"
+                );
                 ensure!(entry["subject"].to_string().contains("without quorum at 2"), "{entry}");
             }
             Ok(())

@@ -50,13 +50,12 @@ fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
 
         let snapshot = |name: &str| {
             let file = lab.dir().join(name).display().to_string();
-            let output = cluster.ctl(&["etcd", "snapshot", &file, "-n", "cp-1"])?;
-            output.clone().success().map(|_| output.err)
+            cluster.ctl(&["etcd", "snapshot", &file, "-n", "cp-1"])
         };
-        ensure!(!snapshot("before.db")?.contains("CORRUPT"), "a warning without an alarm");
+        snapshot("before.db")?.success()?;
         cluster.raise_etcd_alarm("cp-2", "CORRUPT")?;
-        let warning = snapshot("during.db")?;
-        ensure!(warning.contains("CORRUPT alarm for cp-2"), "{warning}");
+        let doubted = snapshot("during.db")?;
+        ensure!(doubted.code == Some(3) && lab.dir().join("during.db").exists(), "{doubted:?}");
         cluster.run("etcd alarms --disarm-corrupt cp-2")?.success()?;
 
         cluster.stop("cp-2")?;

@@ -13,4 +13,5 @@ mod operators;
 mod recovery;
 mod restore;
 mod scheduled;
+mod snapshot_source;
 mod versions;

@@ -217,7 +217,19 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
 
         add_etcd(&cluster, "0.4.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
         import(&cluster, "0.4.0", &DaemonVersion::Current.musterd()?)?;
-        upgrade("0.4.0")?.success()?;
+        let plan = cluster.run("upgrade --release 0.4.0 --dry-run -o json")?.json()?;
+        let etcd = &plan["changes"][1];
+        let moves = |field: &Value, minor| field.as_str().is_some_and(|it| it.starts_with(minor));
+        ensure!(moves(&etcd["from"][0], "3.4.") && moves(&etcd["to"], "3.5."), "{plan}");
+        ensure!(etcd["irreversible"] == true, "{plan}");
+        upgrade("0.4.0")?.failure(2)?;
+        cluster.run("release remove 0.4.0")?.success()?;
+        let file = cluster.operator.dir().join("0.4.0.release");
+        let image = format!("upgrade --image {} --settle 1s --allow-outage", file.display());
+        cluster.run(&image)?.failure(2)?;
+        ensure!(!cluster.run("release list")?.success()?.contains("0.4.0"), "it was imported");
+        ensure!(cluster.run("rollout status -o json")?.json()?["rollout"].is_null(), "it began");
+        cluster.run(&format!("{image} --yes"))?.success()?;
         let status = cluster.run("etcd status")?.success()?;
         ensure!(status.contains(" 3.5.") && cluster.etcd_get("kept")? == "yes", "{status}");
         eventually("the refusal", || {

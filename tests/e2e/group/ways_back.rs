@@ -71,9 +71,9 @@ fn a_late_fallback_keeps_an_etcd_that_cannot_go_back() {
     scenario("late-crash-etcd", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         start_with_slots(&mut cluster)?;
-        cluster.write_hook("0.2.0/etcd", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
+        cluster.write_hook("0.3.0/etcd", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
         import_breakable(&cluster)?;
-        cluster.run(&format!("upgrade --release 0.3.0 {OPTIONS}"))?.success()?;
+        cluster.run(&format!("upgrade --release 0.3.0 --upgrade-etcd {OPTIONS}"))?.success()?;
         cluster.etcd_put("kept", "yes")?;
         cluster.until_shown("rollback --dry-run", "is too old")?;
         crash_until_fallback(&mut cluster, "cp-1")?;

@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_messages::OperatorMethod;
 use muster_messages::operator::access::Role;
-use muster_messages::operator::{ReadFileRequest, Scope};
+use muster_messages::operator::describe_machine_request::Subject;
+use muster_messages::operator::{DescribeMachineRequest, ReadFileRequest, Scope};
 use muster_pki::operator::OperatorIdentity;
 use muster_services::operator::operator_client::OperatorClient;
 use muster_tests::cluster::HEALTHY;
@@ -171,6 +172,32 @@ impl Person<'_> {
         let mut command = self.cluster.operator.command(binary("musterctl")?);
         output_of(command.args(args).env("MUSTER_CONFIG", &self.config))
     }
+}
+
+/// The bug: only `musterctl` left the arguments out, and only if it was asked to.
+#[test]
+fn only_an_admin_gets_the_arguments_of_processes() {
+    scenario("arguments", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let admin = OperatorCredentials::of(&cluster)?;
+        for caller in &CALLERS[..3] {
+            let credentials = admin.with_key(add(&cluster, caller)?);
+            let reply = inside(&cluster.operator, async || {
+                let mut client = credentials.connect(cluster.node("cp-1").host.address()).await?;
+                let request = DescribeMachineRequest { subject: Subject::Processes.into() };
+                Ok(client.describe_machine(request).await?.into_inner())
+            })?;
+            let shows = |text| reply.processes.iter().any(|one| one.command.contains(text));
+            ensure!(
+                shows("musterd") && shows("--state-dir") == (caller.name == "an-admin"),
+                "{}",
+                caller.name
+            );
+        }
+        Ok(())
+    });
 }
 
 fn bob_gets_access_and_loses_it(cluster: &LabCluster) -> Result<()> {

@@ -6,10 +6,10 @@ use clap::Args;
 use serde::Serialize;
 
 use super::find::{directory, names};
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandFailure, ExitCode, Incomplete};
 use crate::context::ContextStore;
 use crate::local::{ClusterRecord, ClusterRecordError, LocalCluster};
-use crate::output::{Printer, Render, print_notice, table};
+use crate::output::{Printer, Render, table};
 
 /// List the local clusters
 #[derive(Debug, Args)]
@@ -22,19 +22,20 @@ impl List {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let Self {} = self;
-        let mut clusters = Vec::new();
+        let (mut clusters, mut unknown) = (Vec::new(), Vec::new());
         for name in names(store)? {
             let directory = directory(store, &name)?;
             // A cluster whose record is missing or damaged is listed without nodes.
             let nodes = ClusterRecord::read(&directory).map_or(0, |record| record.nodes.len());
             let running = LocalCluster::open(directory.clone()).and_then(|one| one.running());
             if let Err(ClusterRecordError::Docker(error)) = &running {
-                print_notice(&format!("cannot tell which nodes of {name} run: {error}"));
+                unknown.push(format!("cannot tell which nodes of {name} run: {error}"));
             }
             let running = running.map_or(0, |(running, _)| running.len());
             clusters.push(Listed { name, nodes, running, directory });
         }
-        Ok(out.show(&Clusters { clusters })?)
+        out.show_before_verdict(&Clusters { clusters })?;
+        Incomplete::check(&unknown, ExitCode::Failed)
     }
 }
 

@@ -17,7 +17,7 @@ use super::age::{Recipient, encrypt, recipient};
 use super::archive::Archive;
 use super::capture::{CapturedOutput, CommandRunner};
 use super::contents::{CLUSTER, Item, NODE, SUMMARY, clean, read_me};
-use crate::cli::failure::{CommandError, CommandFailure, ExitCode, summary};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode, Incomplete, summary};
 use crate::cli::parse;
 use crate::client::{ApiClient, CallError};
 use crate::clock::{now, rfc3339};
@@ -79,7 +79,18 @@ impl Bundle {
         pending.write(&bytes)?;
         pending.commit()?;
         let nodes = members.into_iter().map(|member| member.name).collect();
-        Ok(out.show(&Written { file, bytes: bytes.len() as u64, nodes, failed, missing })?)
+        let lacking = missing.first().map(|first| {
+            let parts = counted(missing.len(), "part");
+            format!("{} is written, but lacks {parts}, such as {first}", file.display())
+        });
+        out.show_before_verdict(&Written {
+            file,
+            bytes: bytes.len() as u64,
+            nodes,
+            failed,
+            missing,
+        })?;
+        Incomplete::check(lacking.as_slice(), ExitCode::Failed)
     }
 }
 
@@ -109,6 +120,9 @@ impl Collected {
 
     /// Adds an output. One of a command that failed may be incomplete, or empty.
     fn add(&mut self, name: &str, captured: CapturedOutput) -> Result<(), CommandFailure> {
+        if captured.output.is_cut() {
+            self.missing.push(format!("{name}: its end does not fit"));
+        }
         let text = clean(&captured.output.into_text());
         // An unhealthy cluster is an answer.
         let is_answer = |failure: &&CommandFailure| {
@@ -236,7 +250,7 @@ struct Written {
 
 impl Render for Written {
     fn prose(&self) -> String {
-        let Self { file, bytes, nodes, failed, missing } = self;
+        let Self { file, bytes, nodes, failed, .. } = self;
         let mut lines = vec![format!(
             "Wrote {} ({}): the cluster, and {} of {}.",
             file.display(),
@@ -245,9 +259,6 @@ impl Render for Written {
             counted(nodes.len(), "node")
         )];
         lines.extend(failed.iter().map(|one| format!("{} is missing: {}", one.node, one.reason)));
-        if !missing.is_empty() {
-            lines.push(format!("It is incomplete: {} failed.", counted(missing.len(), "command")));
-        }
         lines.push("It has no secrets; its README.txt lists what was left out.".to_owned());
         lines.join("\n")
     }

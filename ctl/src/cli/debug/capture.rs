@@ -50,6 +50,10 @@ impl Write for BoundedOutputBuffer {
 }
 
 impl BoundedOutputBuffer {
+    pub(super) const fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
     /// Returns the text, with a last line that says if it is not complete.
     pub(super) fn into_text(self) -> String {
         let mut text = String::from_utf8_lossy(&self.bytes).into_owned();

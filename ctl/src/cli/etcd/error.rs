@@ -12,6 +12,13 @@ use crate::files::FileError;
 pub(crate) enum EtcdError {
     #[error("cannot take a snapshot of the etcd of {node}: {why}\ntry: musterctl etcd status")]
     SnapshotUnavailable { node: String, why: String },
+    #[error(
+        "{} has the etcd of {of}, but {problem}\n\
+         the snapshot is kept, and can be restored; keep the older ones too\n\
+         try: `musterctl etcd status` and `musterctl etcd alarms`, then another snapshot",
+        file.display()
+    )]
+    Unreliable { file: PathBuf, of: String, problem: String },
     #[error(transparent)]
     File(#[from] FileError),
     #[error(
@@ -59,7 +66,9 @@ pub(crate) enum EtcdError {
 impl CommandError for EtcdError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::NoAnswer { .. } | Self::SnapshotUnavailable { .. } => ExitCode::NotReady,
+            Self::NoAnswer { .. } | Self::Unreliable { .. } | Self::SnapshotUnavailable { .. } => {
+                ExitCode::NotReady
+            }
             Self::Terminal => ExitCode::Usage,
             Self::File(_)
             | Self::OtherCluster { .. }

@@ -61,7 +61,7 @@ impl Render for RestorePlanView {
         }
         lines.push("The plan:".into());
         lines.push(if self.saves_present_data {
-            format!("- Save a snapshot of the present data on {source}.")
+            format!("- Save a snapshot of the present data on {source}, which keeps those of its last three restores.")
         } else {
             format!("- Save no snapshot of the present data: {source} has none.")
         });

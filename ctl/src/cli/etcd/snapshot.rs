@@ -2,11 +2,11 @@
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
+use muster_backup::read_revision;
 use muster_messages::operator::{
-    EtcdAlarmsRequest, EtcdSnapshotChunk, EtcdSnapshotRequest, VersionRequest,
+    EtcdAlarmsRequest, EtcdSnapshotChunk, EtcdSnapshotRequest, EtcdSnapshotSource, VersionRequest,
 };
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::Serialize;
@@ -14,19 +14,21 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::error::EtcdError;
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandFailure, summary};
 use crate::client::{ApiClient, CallError, CallIdempotency};
 use crate::files::PendingUserFile;
-use crate::output::{Printer, ProgressDisplay, Render, format_size, non_empty, print_notice};
+use crate::output::{Printer, ProgressDisplay, Render, format_size, non_empty};
 
 /// Length of the SHA-256 at the end of every snapshot that etcd streams: the hash of all bytes
 /// before it (`etcdserver/api/v3rpc/maintenance.go`). `etcdctl snapshot restore` checks it again.
 const DIGEST_LEN: usize = SHA256_OUTPUT_LEN;
 
-/// Time limit for the list of alarms, which etcd gives only with a majority.
-const ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
+const WHAT: &str = "take a snapshot of etcd";
 
 /// Save etcd's data to FILE, from one member; `etcd restore FILE` returns the cluster to it
+///
+/// Takes a member that is current and has no alarm. If there is none, the file has the best data that could be found,
+/// and the exit code is 3.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl etcd snapshot backup.db\n  \
@@ -49,10 +51,12 @@ impl Snapshot {
         }
         let mut pending = PendingUserFile::create(&self.file)?;
         let mut write = |bytes: &[u8]| Ok(pending.write(bytes)?);
-        let (node, bytes, sha256) = save(api, &mut write, "nothing was written").await?;
+        let mut saved = save(api, &mut write, "nothing was written").await?;
         pending.commit()?;
-        warn_of_corruption(api).await;
-        Ok(out.show(&Saved { node, file: self.file, bytes, sha256 })?)
+        saved.revision = read_revision(&self.file).ok().or(saved.revision);
+        saved.file = self.file;
+        out.show_before_verdict(&saved)?;
+        Ok(saved.verdict()?)
     }
 }
 
@@ -65,56 +69,63 @@ async fn to_standard_output(
         return Err(EtcdError::Terminal.into());
     }
     let mut write = |bytes: &[u8]| out.raw(bytes).map_err(EtcdError::StandardOutput);
-    let left = "what was written to standard output is incomplete";
-    let (node, bytes, sha256) = save(api, &mut write, left).await?;
-    warn_of_corruption(api).await;
-    let saved = Saved { node, file: PathBuf::from("standard output"), bytes, sha256 };
+    let saved = save(api, &mut write, "what was written to standard output is incomplete").await?;
     out.note(&saved.prose());
-    Ok(())
+    Ok(saved.verdict()?)
 }
 
-/// Takes a snapshot and passes its bytes to `write`. Returns the node, the size and the hash. `left`
-/// says what is left if it fails.
+/// Takes a snapshot and passes its bytes to `write`. `left` says what is left if it fails.
 async fn save(
     api: &mut ApiClient,
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
     left: &'static str,
-) -> Result<(String, u64, String), CommandFailure> {
-    let what = "take a snapshot of etcd";
-    let target = if api.has_target_node() { Some(api.target_node(what).await?) } else { None };
-    let (node, stream) = api
-        .call(CallIdempotency::Idempotent, what, EtcdSnapshotRequest {}, async |client, request| {
-            // Without a target, the next node saves its own member if this one's is down.
-            let node = match &target {
-                Some(node) => node.clone(),
-                None => client.version(VersionRequest {}).await?.into_inner().node,
-            };
-            Ok(client.etcd_snapshot(request).await?.map(|stream| (node, stream)))
-        })
-        .await
-        .map_err(|error| name_target(error, target.as_deref()))?;
+) -> Result<Saved, CommandFailure> {
+    let target = if api.has_target_node() { Some(api.target_node(WHAT).await?) } else { None };
+    // A node that is cut off reaches no current member, so every endpoint is asked for one first.
+    let opened = match open(api, target.as_deref(), true).await {
+        Err(CallError::NotReady { .. }) => open(api, target.as_deref(), false).await,
+        opened => opened,
+    };
+    let (node, stream) = opened.map_err(|error| name_target(error, target.as_deref()))?;
     let mut progress = ProgressDisplay::new();
     let received = receive(api, stream, write, (&node, left), &mut progress).await;
     progress.finish();
-    let (bytes, sha256) = received?;
-    Ok((node, bytes, sha256))
+    let (bytes, sha256, source) = received?;
+    let (node, revision, problem) = match source {
+        Some(source) => (source.node, Some(source.revision), non_empty(source.problem)),
+        None => (node, None, problem_by_alarms(api).await),
+    };
+    Ok(Saved { node, file: PathBuf::from("standard output"), bytes, sha256, revision, problem })
 }
 
-/// Warns of CORRUPT alarms. The snapshot is kept: it may be all that is left.
-async fn warn_of_corruption(api: &ApiClient) {
+/// Returns the stream, with the target or else the node that has taken the call.
+async fn open(
+    api: &mut ApiClient,
+    target: Option<&str>,
+    only_without_problem: bool,
+) -> Result<(String, Streaming<EtcdSnapshotChunk>), CallError> {
+    let request = EtcdSnapshotRequest { only_without_problem };
+    api.call(CallIdempotency::Idempotent, WHAT, request, async |client, request| {
+        let node = match target {
+            Some(node) => node.to_owned(),
+            None => client.version(VersionRequest {}).await?.into_inner().node,
+        };
+        Ok(client.etcd_snapshot(request).await?.map(|stream| (node, stream)))
+    })
+    .await
+}
+
+/// Judges the snapshot of a node that is too old to do so. etcd lists its alarms only with a quorum.
+async fn problem_by_alarms(api: &ApiClient) -> Option<String> {
     let mut api = api.clone();
-    api.set_timeout(api.timeout().min(ALARMS_TIMEOUT));
+    api.use_endpoint(api.endpoint().to_owned());
     let (what, request) = ("list etcd's alarms", EtcdAlarmsRequest::default());
     let reply = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
         client.etcd_alarms(request).await
     });
-    let alarms = reply.await.map(|reply| reply.alarms).unwrap_or_default();
-    for alarm in alarms.into_iter().filter(|alarm| alarm.alarm == "CORRUPT") {
-        let member = non_empty(alarm.node).unwrap_or(alarm.member_id);
-        print_notice(&format!(
-            "etcd has a CORRUPT alarm for {member}, so this snapshot may have wrong data\n\
-             try: keep the older snapshots; musterctl etcd alarms"
-        ));
+    match reply.await {
+        Ok(reply) => reply.alarms.first().map(|alarm| format!("etcd has a {} alarm", alarm.alarm)),
+        Err(error) => Some(format!("the member may lack writes: {}", summary(&error))),
     }
 }
 
@@ -138,9 +149,9 @@ async fn receive(
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
     (node, left): (&str, &'static str),
     progress: &mut ProgressDisplay,
-) -> Result<(u64, String), EtcdError> {
+) -> Result<(u64, String, Option<EtcdSnapshotSource>), EtcdError> {
     let (endpoint, node) = (|| api.endpoint().to_owned(), || node.to_owned());
-    let mut verifier = ChecksumVerifier::default();
+    let (mut verifier, mut origin) = (ChecksumVerifier::default(), None);
     loop {
         let bytes = verifier.bytes;
         let waited = api.timeout();
@@ -154,7 +165,8 @@ async fn receive(
                 let (node, endpoint, why) = (node(), endpoint(), status.message().to_owned());
                 EtcdError::Interrupted { node, endpoint, bytes, why, left }
             })?;
-        let Some(EtcdSnapshotChunk { body }) = piece else { break };
+        let Some(EtcdSnapshotChunk { body, source }) = piece else { break };
+        origin = origin.or(source);
         write(&body)?;
         verifier.update(&body);
         // One plain line each time the size has doubled.
@@ -166,7 +178,7 @@ async fn receive(
         let (node, endpoint) = (node(), endpoint());
         EtcdError::ChecksumMismatch { node, endpoint, bytes, left }
     })?;
-    Ok((bytes, hash))
+    Ok((bytes, hash, origin))
 }
 
 /// Hashes a stream whose last [`DIGEST_LEN`] bytes are the hash of the others.
@@ -208,14 +220,30 @@ struct Saved {
     file: PathBuf,
     bytes: u64,
     sha256: String,
+    revision: Option<i64>,
+    /// Reason not to rely on it.
+    problem: Option<String>,
+}
+
+impl Saved {
+    fn at_revision(&self) -> String {
+        self.revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default()
+    }
+
+    fn verdict(self) -> Result<(), EtcdError> {
+        let source = format!("{}{}", self.node, self.at_revision());
+        let Some(problem) = self.problem else { return Ok(()) };
+        Err(EtcdError::Unreliable { file: self.file, of: source, problem })
+    }
 }
 
 impl Render for Saved {
     fn prose(&self) -> String {
         format!(
-            "Saved {} of the etcd of {} to {} (SHA-256 {}).",
+            "Saved {} of the etcd of {}{} to {} (SHA-256 {}).",
             format_size(self.bytes),
             self.node,
+            self.at_revision(),
             self.file.display(),
             self.sha256
         )

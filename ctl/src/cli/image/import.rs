@@ -17,7 +17,7 @@ use ring::digest::{Context, SHA256};
 
 use super::view::ImagesView;
 use crate::cli::answers::show_answers;
-use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode, Incomplete};
 use crate::cli::parse;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
 use crate::output::{Printer, ProgressDisplay, format_size};
@@ -203,9 +203,13 @@ impl Import {
         let shown = show_answers(answered, out, ImagesView::of);
         if manifest.is_empty() {
             let limit = format_size(MAX_SIZE);
-            out.note(&format!("The archive has more than {limit}, so no other node will get it."));
             out.note(OLDER_ARCHIVES);
-            return shown;
+            shown?;
+            let unkept = format!(
+                "the present nodes have the images, but the archive has more than {limit}, so later nodes will not\n\
+                 try: an archive for each image, or `-n all` if the present nodes are enough"
+            );
+            return Incomplete::check(&[unkept], ExitCode::Failed);
         }
         api.set_timeout(usual_timeout);
         let what = "keep the imported archive for other nodes";

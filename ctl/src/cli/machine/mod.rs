@@ -12,7 +12,7 @@ use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest};
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
 use super::answers::failure_of;
-use super::failure::CommandFailure;
+use super::failure::{CommandFailure, ExitCode, Incomplete};
 use crate::client::{ApiClient, CallError, CallIdempotency, NodeAnswers};
 use crate::output::{Printer, Render, wide_table};
 
@@ -127,7 +127,7 @@ async fn show<R: MachineTableRow>(
     let mut left_out = Vec::new();
     for (node, reply) in answers {
         if reply.left_out > 0 {
-            left_out.push(format!("{node} has {} more.", reply.left_out));
+            left_out.push(format!("{node} has {} more entries than a reply holds", reply.left_out));
         }
         let rows = rows(reply).into_iter();
         all.extend(rows.map(|row| NodeRow { node: node.clone(), row }));
@@ -135,9 +135,13 @@ async fn show<R: MachineTableRow>(
     let mut shown = Ok(());
     if failures.len() < total {
         shown = out.show(&MachineTable(all));
-        out.note(&left_out.join("\n"));
     }
-    super::answers::verdict(shown, failure_of(failures, total), out)
+    super::answers::verdict(shown, failure_of(failures, total), out)?;
+    if out.is_repeating() {
+        out.note(&left_out.join("\n"));
+        return Ok(());
+    }
+    Incomplete::check(&left_out, ExitCode::Failed)
 }
 
 #[cfg(test)]

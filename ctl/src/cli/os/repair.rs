@@ -2,16 +2,18 @@
 
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use muster_backup::EtcdBackup;
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_types::OperatorKey;
+use muster_types::error::chain;
 
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
 use super::recovery::identify;
 use crate::cli::confirm::confirm;
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandFailure, ExitCode, Incomplete};
 use crate::cli::parse;
 use crate::context::ClusterContext;
 use crate::files::PendingUserFile;
@@ -98,7 +100,7 @@ impl RepairCommand {
         context: &ClusterContext,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let mut target = None;
+        let (mut target, mut saved) = (None, None);
         let (TargetMachine { address, access }, action) = match self {
             Self::Unblock { machine, yes } => {
                 let question = "Start it, although other nodes may have gone on without it?";
@@ -107,16 +109,17 @@ impl RepairCommand {
             }
             Self::Backup { machine, file, snapshot } => {
                 target = Some(PendingUserFile::create(&file)?);
+                saved = Some((file, snapshot));
                 (machine, MaintenanceAction::Backup { snapshot })
             }
             Self::Logs { machine, previous } => (machine, MaintenanceAction::Logs { previous }),
             Self::Reboot(machine) => (machine, MaintenanceAction::Reboot),
             Self::Wipe { machine, yes } => {
                 let question = format!(
-                    "Erase the keys, etcd's data and the volumes of {}?",
+                    "Erase the keys, etcd's data and snapshots, and the volumes of {}?",
                     machine.address.ip()
                 );
-                confirm(yes, "its keys and data are erased", &question)?;
+                confirm(yes, "its keys, data and snapshots are erased", &question)?;
                 (machine, MaintenanceAction::Wipe)
             }
             Self::RecoverAdmin {
@@ -143,11 +146,27 @@ impl RepairCommand {
         let outcome =
             MaintainedMachine::new(address, access, context)?.request(action, transfer)?;
         target.map(PendingUserFile::commit).transpose()?;
+        if let Some((file, is_snapshot)) = saved {
+            check_backup(&file, is_snapshot)?;
+        }
         if is_log {
             return Ok(out.raw(format!("{outcome}\n").as_bytes())?);
         }
         Ok(out.show(&MachineOutcome { address: address.ip(), outcome })?)
     }
+}
+
+/// A damaged file is kept: it may be all that is left.
+fn check_backup(file: &Path, is_snapshot: bool) -> Result<(), CommandFailure> {
+    let opened = if is_snapshot {
+        EtcdBackup::open(file, &std::env::temp_dir())
+    } else {
+        EtcdBackup::open_database(file)
+    };
+    let damage = opened.err().map(|error| {
+        format!("{} is written, but cannot be restored: {}", file.display(), chain(&error))
+    });
+    Incomplete::check(damage.as_slice(), ExitCode::Failed)
 }
 
 fn download(from: &mut dyn Transfer, to: &PendingUserFile) -> io::Result<()> {

@@ -1,5 +1,6 @@
 //! `release build`: a release file from built programs.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use clap::Args;
 use muster_os::image::{FILES as OS_FILES, OsImage};
 use muster_release::{
     Architecture, CHUNK, ChunkHasher, IMAGES, RUNTIME, ReleaseComponent, ReleaseManifest,
-    SignedManifest, Version, write_archive,
+    SignedManifest, VERSIONED_PROGRAMS, Version, write_archive,
 };
 use muster_types::{FeatureLevel, kubernetes};
 use tokio::process::Command;
@@ -21,6 +22,7 @@ use super::runtime;
 use super::view::ReleaseView;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
+use crate::components;
 use crate::files::PendingUserFile;
 use crate::output::Printer;
 
@@ -110,6 +112,7 @@ impl Build {
         let mut manifest = ReleaseManifest::new(of, feature_level, upgrade_from, components);
         manifest.blocked.clone_from(block);
         manifest.kubernetes = kubernetes;
+        manifest.versions = program_versions(directory, image.as_ref()).await;
         let signed = SignedManifest::unsigned(manifest).map_err(ReleaseError::Manifest)?;
         let (mut sources, mut program) = (sources.into_iter(), None);
         let read = |chunk: &muster_release::ReleaseChunk<'_>, bytes: &mut Vec<u8>| {
@@ -166,6 +169,26 @@ impl Build {
         }
         Ok(found)
     }
+}
+
+/// Returns the versions for the plan of an upgrade. A program of another architecture does not start, so the record of
+/// `components fetch` speaks for it.
+async fn program_versions(directory: &Path, image: Option<&OsImage>) -> BTreeMap<String, Version> {
+    let mut versions = BTreeMap::new();
+    for name in VERSIONED_PROGRAMS.into_iter().filter(|name| directory.join(name).is_file()) {
+        let printed = printed_version(&directory.join(name)).await.unwrap_or_default();
+        let version = first_version(&printed)
+            .or_else(|| first_version(&components::recorded_version(directory, name)?));
+        versions.extend(version.map(|version| (name.to_owned(), version)));
+    }
+    versions.extend(image.and_then(|image| Some(("etcd".to_owned(), first_version(&image.etcd)?))));
+    versions
+}
+
+/// Finds three numbers in the first line, as nodes report them: without a `v` and a suffix.
+fn first_version(text: &str) -> Option<Version> {
+    let mut words = text.lines().next()?.split(|c: char| !c.is_ascii_digit() && c != '.');
+    words.find_map(|word| word.parse().ok())
 }
 
 /// Returns the output of `--version`.

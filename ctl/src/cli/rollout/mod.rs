@@ -2,6 +2,7 @@
 
 mod can_go;
 mod changes;
+pub(crate) mod components;
 mod power;
 mod restart;
 mod rollback;

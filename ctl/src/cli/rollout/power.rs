@@ -106,9 +106,9 @@ impl PowerCommand {
         }
         confirm(
             is_confirmed || start.dry_run,
-            &format!("a reset deletes the data of {names}"),
+            &format!("a reset deletes the data of {names}, with its snapshots of etcd"),
             &format!(
-                "Remove {names} from the cluster, and delete its state and the data of its pods? node.yaml stays. \
+                "Remove {names} from the cluster, and delete its state, its snapshots of etcd and the data of its pods? node.yaml stays. \
                  Muster OS erases that too, and every volume on its system disk."
             ),
         )?;

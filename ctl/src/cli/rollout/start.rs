@@ -12,6 +12,7 @@ use muster_messages::operator::{
 };
 use muster_types::text::counted;
 
+use super::components::ComponentChange;
 use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::{Goal, follow};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -141,7 +142,33 @@ impl Start {
         if self.watch && !self.dry_run {
             return follow(reply.rollout, self.goal(), api, out).await;
         }
-        self.show(reply, api, out).await
+        self.show(reply, None, api, out).await
+    }
+
+    /// Like [`Self::run`]. A dry run also shows the components that change.
+    pub(crate) async fn run_upgrade(
+        self,
+        (kind, changes): (Kind, Vec<ComponentChange>),
+        api: &mut ApiClient,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        if !self.dry_run {
+            return self.run(kind, api, out).await;
+        }
+        let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
+        let reply = send(self.request(nodes, kind, api).await?, api).await?;
+        self.show(reply, Some(changes), api, out).await
+    }
+
+    /// Returns the plan of a rollout, and shows nothing.
+    pub(crate) async fn plan(
+        &self,
+        kind: Kind,
+        api: &mut ApiClient,
+    ) -> Result<StartRolloutReply, CommandFailure> {
+        let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
+        let request = self.request(nodes, kind, api).await?;
+        Ok(call(StartRolloutRequest { dry_run: true, ..request }, api).await?)
     }
 
     /// Starts a rollout on all nodes with the default options, as a step of another command. Shows only warnings.
@@ -198,7 +225,7 @@ impl Start {
     /// Shows the plan of an upgrade whose release the cluster does not have yet.
     pub(crate) async fn preview(
         &self,
-        kind: Kind,
+        (kind, changes): (Kind, Vec<ComponentChange>),
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
@@ -207,7 +234,7 @@ impl Start {
         if let Some(plan) = &mut reply.rollout {
             plan.disruption = Some(Disruption { kind: Some(kind) });
         }
-        self.show(reply, api, out).await
+        self.show(reply, Some(changes), api, out).await
     }
 
     /// A restart has the order and the gates of an upgrade, and needs no release.
@@ -289,6 +316,7 @@ impl Start {
     async fn show(
         &self,
         reply: StartRolloutReply,
+        changes: Option<Vec<ComponentChange>>,
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
@@ -299,7 +327,8 @@ impl Start {
         // Trust, reissue, drop.
         let phases = if matches!(kind, Some(Kind::Rotate(_))) { 3 } else { 1 };
         let rounds = (phases, stages_left(rollout.as_ref()));
-        out.show(&RolloutView::new(rollout, waiting_for, now).with_conditions(conditions))?;
+        let view = RolloutView::new(rollout, waiting_for, now).with_conditions(conditions);
+        out.show(&view.with_changes(changes))?;
         if self.dry_run {
             let members = api.list_members().await?.members;
             out.note(&estimate(&nodes, &members, self.settle, self.max_unavailable, rounds));

@@ -5,6 +5,7 @@ use muster_messages::operator::rollout::{Node, Phase, Progress, Stage};
 use muster_messages::operator::{Check, ListRolloutsReply, Rollout};
 use serde::Serialize;
 
+use super::components::ComponentChange;
 use crate::cli::conditions::ConditionView;
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Render, non_empty, or_dash, table};
@@ -27,6 +28,9 @@ pub(super) struct RolloutView {
     waiting_for: Vec<String>,
     /// Empty from an older node, and for a rollout that is over.
     conditions: Vec<ConditionView>,
+    /// Only in the plan of an upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Vec<ComponentChange>>,
     #[serde(skip)]
     now: i64,
 }
@@ -248,11 +252,21 @@ pub(crate) fn explain_last(reply: &ListRolloutsReply) -> String {
 impl RolloutView {
     /// `now`: the cluster's time, in milliseconds since 1970.
     pub(super) fn new(rollout: Option<Rollout>, waiting_for: Vec<String>, now: i64) -> Self {
-        Self { rollout: rollout.map(RolloutData::from), waiting_for, conditions: Vec::new(), now }
+        Self {
+            rollout: rollout.map(RolloutData::from),
+            waiting_for,
+            conditions: Vec::new(),
+            changes: None,
+            now,
+        }
     }
 
     pub(super) fn with_conditions(self, conditions: Vec<Check>) -> Self {
         Self { conditions: conditions.into_iter().map(ConditionView::from).collect(), ..self }
+    }
+
+    pub(super) fn with_changes(self, changes: Option<Vec<ComponentChange>>) -> Self {
+        Self { changes, ..self }
     }
 
     /// Returns the last change of each node as a line, oldest first.
@@ -291,6 +305,10 @@ impl Render for RolloutView {
             }
         };
         text.push_str(rollout.stage_note());
+        if let Some(changes) = self.changes.as_ref().filter(|changes| !changes.is_empty()) {
+            text.push('\n');
+            text.push_str(&ComponentChange::list(changes));
+        }
         // The first line and the table show these two.
         let conditions = self
             .conditions

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::control_unit_request::Action;
-use muster_messages::operator::{ControlUnitReply, ControlUnitRequest, ListUnitsReply};
+use muster_messages::operator::unit::Phase;
+use muster_messages::operator::{ControlUnitReply, ControlUnitRequest, ListUnitsReply, Unit};
 use tokio::time::timeout;
 
 use super::etcd_loss::EtcdLoss;
@@ -12,7 +13,7 @@ use super::view::UnitsView;
 use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::confirm::{ConfirmError, confirm};
-use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode, Incomplete};
 use crate::client::{ApiClient, CallIdempotency, NodeAnswers};
 use crate::output::{Printer, print_notice};
 
@@ -182,9 +183,43 @@ async fn control(
             .await
         })
         .await?;
+    let unfinished = |(node, reply): &(String, ControlUnitReply)| {
+        let unit = reply.unit.as_ref().filter(|unit| !has_obeyed(unit, action))?;
+        let (name, phase) = (&unit.name, unit.phase().word());
+        Some(format!(
+            "{name} on {node} is {phase}; see `musterctl service status {name} -n {node}`"
+        ))
+    };
+    let unfinished: Vec<_> = answers.iter().filter_map(unfinished).collect();
     let listed = |(node, ControlUnitReply { unit })| {
         (node, ListUnitsReply { units: unit.into_iter().collect() })
     };
     let answers = answers.into_iter().map(listed).collect();
-    show_answers(NodeAnswers { answers, failures }, out, UnitsView::of)
+    show_answers(NodeAnswers { answers, failures }, out, UnitsView::of)?;
+    Incomplete::check(&unfinished, ExitCode::NotReady)
+}
+
+/// A node answers after a few seconds, also if its unit has not done what was ordered.
+fn has_obeyed(unit: &Unit, action: Action) -> bool {
+    if action == Action::Stop {
+        unit.pid == 0
+    } else {
+        unit.pid != 0 && unit.phase() != Phase::Stopping
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_without_a_process_has_not_started_and_one_that_is_stopping_has_not_stopped() {
+        let obeyed = |phase: Phase, pid| {
+            let unit = Unit { phase: phase.into(), pid, ..Unit::default() };
+            [Action::Start, Action::Restart, Action::Stop].map(|action| has_obeyed(&unit, action))
+        };
+        assert_eq!(obeyed(Phase::Starting, 7), [true, true, false]);
+        assert_eq!(obeyed(Phase::Stopping, 7), [false; 3]);
+        assert_eq!(obeyed(Phase::BackingOff, 0), [false, false, true]);
+    }
 }

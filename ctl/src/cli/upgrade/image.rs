@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::disruption::{Kind, Upgrade as ToRelease};
+use muster_messages::operator::disruption::Upgrade as ToRelease;
 use muster_messages::operator::{IncompleteRelease, NodeStatusReply};
 use muster_release::Architecture;
 use muster_types::text::counted;
 use tokio::time::{Instant, sleep};
 
+use super::plan;
 use super::preflight::{self, PreflightError, UpgradeProgress};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
@@ -79,20 +80,25 @@ impl ImageOptions {
         }
         preflight::check_nodes(&nodes, &digest, manifest.size())?;
         let architecture = release.architecture().to_string();
-        let kind = Kind::Upgrade(ToRelease { version: version.clone(), architecture, ..upgrade });
-        if !is_kept {
-            if start.dry_run {
-                start.preview(kind, api, out).await?;
-                out.note("The release is not imported, so its version and its flags are not checked yet.");
-                return Ok(());
-            }
+        let upgrade = ToRelease { version: version.clone(), architecture, ..upgrade };
+        if !is_kept && !start.dry_run {
             start.check_options(api).await?;
+        }
+        let selected = api.selected_nodes("plan the upgrade").await?;
+        let planned = (&manifest.program_versions(), selected.as_deref());
+        let reviewed = plan::review((upgrade, &start), planned, api, out).await?;
+        if !is_kept && start.dry_run {
+            start.preview(reviewed, api, out).await?;
+            out.note(
+                "The release is not imported, so its version and its flags are not checked yet.",
+            );
+            return Ok(());
         }
         if !start.dry_run {
             release.import(api).await?;
             until_fetched(&digest.to_string(), &nodes, api).await?;
         }
-        let result = start.watching().run(kind, api, out).await;
+        let result = start.watching().run_upgrade(reviewed, api, out).await;
         if result.is_err() && !is_kept {
             out.note(&format!(
                 "The cluster keeps the release {version}: see `musterctl release list`."

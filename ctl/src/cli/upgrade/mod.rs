@@ -2,6 +2,7 @@
 
 mod finish;
 mod image;
+mod plan;
 mod preflight;
 
 use std::path::PathBuf;
@@ -85,7 +86,10 @@ struct UpgradeOptions {
     /// Accept a release that is older than the version of a node
     #[arg(long)]
     allow_downgrade: bool,
-    /// Accept an image of Muster OS with a newer minor version of etcd; afterwards no node can go back
+    /// Accept a step without a way back, such as a newer minor version of etcd, without a question
+    #[arg(long, short = 'y')]
+    yes: bool,
+    /// Accept a newer minor version of etcd; afterwards no node can go back
     #[arg(long)]
     upgrade_etcd: bool,
     /// Keep the pods on a node whose kubelet gets another minor version, or that reboots into an image
@@ -107,7 +111,7 @@ impl UpgradeOptions {
             retries_failed: self.retry_failed,
             allows_downgrade: self.allow_downgrade,
             skips_drain: self.no_drain,
-            upgrades_etcd: self.upgrade_etcd,
+            upgrades_etcd: self.upgrade_etcd || self.yes,
             ..ToRelease::default()
         };
         (upgrade, self.start)
@@ -121,8 +125,8 @@ impl UpgradeKubernetes {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let (upgrade, start) = self.options.split();
-        let kind = Kind::Upgrade(ToRelease { kubernetes: self.to, ..upgrade });
-        start.watching().run(kind, api, out).await
+        let upgrade = ToRelease { kubernetes: self.to, ..upgrade };
+        Box::pin(plan::run_kept((upgrade, start.watching()), api, out)).await
     }
 }
 
@@ -155,9 +159,8 @@ impl Upgrade {
                 // clap requires one of the two versions.
                 let version = self.release.unwrap_or_default();
                 let kubernetes = self.kubernetes.unwrap_or_default();
-                start
-                    .run(Kind::Upgrade(ToRelease { version, kubernetes, ..upgrade }), api, out)
-                    .await
+                let upgrade = ToRelease { version, kubernetes, ..upgrade };
+                Box::pin(plan::run_kept((upgrade, start), api, out)).await
             }
         }
     }

@@ -320,7 +320,7 @@ impl Operator for ScriptedOperator {
     ) -> Reply<BoxStream<EtcdSnapshotChunk>> {
         self.record_call("etcd_snapshot", &request).await?;
         let pieces = self.0.script.lock().unwrap().snapshot.clone();
-        let pieces = pieces.into_iter().map(|body| Ok(EtcdSnapshotChunk { body }));
+        let pieces = pieces.into_iter().map(|body| Ok(EtcdSnapshotChunk { body, source: None }));
         Ok(Response::new(Box::pin(tokio_stream::iter(pieces))))
     }
 

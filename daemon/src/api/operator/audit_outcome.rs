@@ -54,12 +54,26 @@ impl BegunAction {
 
     /// Records the result when the stream ends.
     pub(super) fn finish_with<T: Send + 'static>(self, replies: BoxStream<T>) -> BoxStream<T> {
-        let replies = stream::try_unfold((self, replies), async |(action, mut replies)| {
-            match replies.next().await.transpose() {
-                Ok(Some(reply)) => Ok(Some((reply, (action, replies)))),
-                end => action.finish(end.map(|_| None)).await,
-            }
-        });
+        self.finish_with_flaw(replies, None)
+    }
+
+    /// Like [`Self::finish_with`]. With a `flaw`, a complete stream is recorded as failed.
+    pub(super) fn finish_with_flaw<T: Send + 'static>(
+        self,
+        replies: BoxStream<T>,
+        flaw: Option<String>,
+    ) -> BoxStream<T> {
+        let replies =
+            stream::try_unfold((self, replies, flaw), async |(action, mut replies, flaw)| {
+                match (replies.next().await.transpose(), flaw) {
+                    (Ok(Some(reply)), flaw) => Ok(Some((reply, (action, replies, flaw)))),
+                    (Ok(None), Some(flaw)) => {
+                        action.finish::<()>(Err(Status::failed_precondition(flaw))).await.ok();
+                        Ok(None)
+                    }
+                    (end, _) => action.finish(end.map(|_| None)).await,
+                }
+            });
         Box::pin(replies)
     }
 

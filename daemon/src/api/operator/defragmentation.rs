@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, not_begun};
-use super::etcd::{call_status, own_status};
+use crate::etcd::member_status::{call_status, own_status};
 
 impl OperatorContext {
     pub(super) async fn etcd_defrag(

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use muster_init::units::etcd::client::{
-    EtcdCallError, EtcdClient, MemberClient, MemberStatus, snapshot,
-};
+use muster_init::units::etcd::client::{EtcdClient, MemberClient, snapshot};
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, CertificateProfile};
 use muster_services::BoxStream;
@@ -22,6 +20,8 @@ use super::OperatorContext;
 use super::context::{CallContext, not_begun};
 use crate::etcd::alarms;
 use crate::etcd::clients as etcd_clients;
+use crate::etcd::member_status::{call_status, own_status};
+use crate::etcd::snapshot_source;
 use crate::process::clock;
 use muster_state::{AuditAction, ClusterState};
 use muster_types::error::chain;
@@ -34,25 +34,6 @@ const DEFAULT_TTL: Duration = Duration::from_hours(1);
 
 /// Time for which `health` waits for a comparison of the data. A later call gets the result of a longer one.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns the status of a node's etcd. Fails if another node has taken its address, and answers in its place.
-pub(super) async fn own_status(
-    state: &ClusterState,
-    node: &NodeId,
-    member: &MemberClient,
-) -> Result<MemberStatus, Status> {
-    let status = member.status().await.map_err(|e| call_status(&e))?;
-    let mut owners = state.etcd().nodes().filter(|(_, it)| it.phase.member_id() == Some(status.id));
-    match owners.find(|(owner, _)| *owner != node) {
-        None => Ok(status),
-        Some((other, _)) => Err(Status::unavailable(format!(
-            "the etcd of {} answers at {}, the last address of {}",
-            state.name_or_id(other),
-            member.endpoint().ip(),
-            state.name_or_id(node)
-        ))),
-    }
-}
 
 impl OperatorContext {
     fn etcd(&self, state: &ClusterState) -> Result<EtcdClient, Status> {
@@ -190,20 +171,50 @@ impl OperatorContext {
     pub(super) async fn etcd_snapshot(
         &self,
         caller: &CallContext,
-        _: wire::EtcdSnapshotRequest,
+        request: wire::EtcdSnapshotRequest,
     ) -> Result<BoxStream<wire::EtcdSnapshotChunk>, Status> {
-        let node = self.target(caller)?;
         let state = self.group.state();
-        let member = self.etcd_of(&state, &node)?;
-        own_status(&state, &node, &member).await?;
-        let pieces = snapshot::stream(&member).await.map_err(|e| call_status(&e))?;
-        let action = self
-            .record_audit_or_defer(caller, AuditAction::EtcdSnapshot, &self.name(&node))
-            .await?;
-        Ok(action.finish_with(Box::pin(pieces.map(|piece| match piece {
-            Ok(body) => Ok(wire::EtcdSnapshotChunk { body }),
+        let source =
+            snapshot_source::choose(&state, self.snapshot_members(caller, &state)?).await?;
+        let (node, revision) = (self.name(&source.node), source.revision);
+        let problem = source.problem.map(|problem| problem.to_string());
+        if let Some(problem) = problem.as_ref().filter(|_| request.only_without_problem) {
+            return Err(Status::unavailable(format!("the etcd of {node}: {problem}")));
+        }
+        let pieces = snapshot::stream(&source.member).await.map_err(|e| call_status(&e))?;
+        let action = self.record_audit_or_defer(caller, AuditAction::EtcdSnapshot, &node).await?;
+        // `health` must not count it as a backup.
+        let flaw = problem.as_ref().map(|why| format!("revision {revision} was sent, but {why}"));
+        let mut source =
+            Some(wire::EtcdSnapshotSource { node, revision, problem: problem.unwrap_or_default() });
+        let chunks = pieces.map(move |piece| match piece {
+            Ok(body) => Ok(wire::EtcdSnapshotChunk { body, source: source.take() }),
             Err(error) => Err(call_status(&error)),
-        }))))
+        });
+        Ok(action.finish_with_flaw(Box::pin(chunks), flaw))
+    }
+
+    /// Returns the member that the caller names, else all that it may use. This node's own comes first.
+    fn snapshot_members(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+    ) -> Result<Vec<(NodeId, MemberClient)>, Status> {
+        let (target, method) =
+            (self.target(caller)?, muster_messages::OperatorMethod::EtcdSnapshot);
+        let may_use = |node: &NodeId| {
+            caller.node.is_none()
+                && state
+                    .authorize(&caller.key, method, Some(node), clock::cluster_now(state))
+                    .is_ok()
+        };
+        let mut nodes: Vec<_> =
+            etcd_clients::members(state).map(|(node, _)| node).filter(may_use).collect();
+        nodes.sort_by_key(|node| *node != target);
+        if nodes.is_empty() {
+            nodes.push(target);
+        }
+        nodes.into_iter().map(|node| Ok((node, self.etcd_of(state, &node)?))).collect()
     }
 
     pub(super) async fn etcd_alarms(
@@ -377,15 +388,6 @@ fn member(listed: EtcdMember) -> wire::EtcdMember {
 
 fn names(listed: &[EtcdMember]) -> BTreeMap<EtcdMemberId, String> {
     listed.iter().map(|member| (member.id, member.name.clone())).collect()
-}
-
-/// Converts an error of etcd to a gRPC error.
-pub(super) fn call_status(error: &EtcdCallError) -> Status {
-    if error.is_transient() {
-        Status::unavailable(error.to_string())
-    } else {
-        Status::failed_precondition(error.to_string())
-    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use muster_messages::OperatorMethod;
 use muster_messages::node::ForwardRequest;
 use muster_services::BoxStream;
@@ -17,6 +17,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::OperatorContext;
+use super::arguments::WithArguments as _;
 use super::context::CallContext;
 use crate::machine::calls::ReplyStream;
 
@@ -134,7 +135,15 @@ macro_rules! forward_calls {
                     caller: &CallContext,
                     request: $stream_request,
                 ) -> Result<BoxStream<$item>, Status> {
-                    self.stream_from_target(caller, OperatorMethod::$stream_call, &request).await
+                    let call = OperatorMethod::$stream_call;
+                    let replies = self.stream_from_target(caller, call, &request).await?;
+                    if self.may_see_arguments(caller) {
+                        return Ok(replies);
+                    }
+                    Ok(Box::pin(replies.map_ok(|mut reply: $item| {
+                        reply.withhold_arguments();
+                        reply
+                    })))
                 }
             )*
         }

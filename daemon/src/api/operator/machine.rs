@@ -4,6 +4,7 @@ use muster_messages::{OperatorMethod, operator as wire};
 use tonic::Status;
 
 use super::OperatorContext;
+use super::arguments::WithArguments as _;
 use super::context::CallContext;
 
 impl OperatorContext {
@@ -16,6 +17,9 @@ impl OperatorContext {
         let call = OperatorMethod::DescribeMachine;
         let mut reply: wire::DescribeMachineReply =
             self.call_target(caller, call, &request).await?;
+        if !self.may_see_arguments(caller) {
+            reply.withhold_arguments();
+        }
         if let Some(clock) = &mut reply.clock {
             let offset = self.status_of(caller, node, caller.node_timeout()).await?.clock_offset_ms;
             clock.offset_ms = offset.saturating_sub(self.cluster_offset(caller).await);

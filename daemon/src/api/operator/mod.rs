@@ -3,6 +3,7 @@
 
 mod access;
 mod applicants;
+mod arguments;
 mod audit;
 mod audit_outcome;
 mod config;
@@ -14,6 +15,7 @@ mod defragmentation;
 mod etcd;
 mod etcd_majority;
 mod etcd_restore;
+mod etcd_upgrade;
 mod fan_out;
 mod files;
 mod finish_upgrade;

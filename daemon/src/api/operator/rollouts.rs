@@ -77,22 +77,16 @@ impl OperatorContext {
         }
         warnings
             .extend(self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?);
-        Box::pin(self.check_image_upgrade((&state, &mut start), &upgrade)).await?;
-        let mut planned = state.planned_rollout(&start).map_err(refusal_status)?;
+        self.add_image_drains((&state, &mut start), &upgrade);
+        let planned = state.planned_rollout(&start).map_err(refusal_status)?;
         warnings.extend(
             drain_preview::warnings(&self.node_calls.status.status, &state, &planned).await,
         );
         let observed = self.check_plan(&state, &planned, upgrade.retries_failed).await?;
+        let programs = Box::pin(self.check_programs((&state, &start), &upgrade)).await?;
         if dry_run {
-            let (control_plane, leader) = (state.control_plane_ids(), observed.evidence.leader);
-            planned
-                .nodes
-                .sort_by_key(|node| (!control_plane.contains(&node.node), node.node == leader));
-            let mut waiting_for = reasons(&state, &planned, &observed, self.group.deadline_time());
-            let conditions =
-                self.rollout_conditions(&state, &planned, Some(&observed), &mut waiting_for).await;
-            let rollout = Some(view::rollout(&state, &planned));
-            return Ok(wire::StartRolloutReply { rollout, waiting_for, warnings, conditions });
+            let plan = self.plan_reply(&state, planned, &observed).await;
+            return Ok(wire::StartRolloutReply { warnings, programs, ..plan });
         }
         if let Some(open) = replaced {
             self.abort_for_rollback(open, start.by).await?;
@@ -107,6 +101,24 @@ impl OperatorContext {
                 self.rollout_conditions(&state, rollout, Some(&observed), reasons).await;
         }
         Ok(wire::StartRolloutReply { warnings, ..reply })
+    }
+
+    /// Returns a plan in the order of its nodes, with what it would wait for.
+    async fn plan_reply(
+        &self,
+        state: &ClusterState,
+        mut planned: Rollout,
+        observed: &RolloutObservation,
+    ) -> wire::StartRolloutReply {
+        let (control_plane, leader) = (state.control_plane_ids(), observed.evidence.leader);
+        planned
+            .nodes
+            .sort_by_key(|node| (!control_plane.contains(&node.node), node.node == leader));
+        let mut waiting_for = reasons(state, &planned, observed, self.group.deadline_time());
+        let conditions =
+            self.rollout_conditions(state, &planned, Some(observed), &mut waiting_for).await;
+        let rollout = Some(view::rollout(state, &planned));
+        wire::StartRolloutReply { rollout, waiting_for, conditions, ..Default::default() }
     }
 
     /// Checks that a rollout may start.

@@ -14,10 +14,11 @@ use muster_state::{ClusterState, Command};
 use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId, UnixMillis};
 use tokio::time::{Instant, timeout};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
-use crate::etcd::clients::EtcdClients;
+use crate::etcd::clients::{self as etcd_clients, EtcdClients};
 use crate::etcd::snapshot::{self as etcd_snapshot, ROLLOUT_RESERVE, SnapshotError};
+use crate::etcd::snapshot_source;
 use crate::health::status::StatusReader;
 use crate::machine::calls::NodeCalls;
 use crate::process::clock;
@@ -215,9 +216,20 @@ impl Safeguards {
         if has_begun || is_fresh || is_routine || !control_plane.contains(node) {
             return Ok(());
         }
-        let member = self.etcd.member(state, &self.group.me(), clock::now())?;
+        let mut members = Vec::new();
+        for (node, _) in etcd_clients::members(state) {
+            members.push((node, self.etcd.member(state, &node, clock::now())?));
+        }
+        members.sort_by_key(|(node, _)| *node != self.group.me());
+        let source = snapshot_source::choose(state, members).await;
+        let source =
+            source.map_err(|status| SnapshotError::NoSource(status.message().to_owned()))?;
+        // The rollout may be the repair, so the best data must do.
+        if let Some(problem) = &source.problem {
+            warn!(reason = %problem, "no member of etcd is current and without an alarm");
+        }
         let path = self.paths.state_dir.join(COPY);
-        let copy = etcd_snapshot::save(&member, &path, ROLLOUT_RESERVE).await?;
+        let copy = etcd_snapshot::save(&source.member, &path, ROLLOUT_RESERVE).await?;
         info!(path = %path.display(), bytes = copy.size, "etcd's data are saved for the rollout");
         self.copied_for = Some((rollout.id, Instant::now()));
         self.failures = Failures::default();

@@ -1,0 +1,135 @@
+//! Finds out what an upgrade changes, shows it, and asks before a step without a way back. The nodes still run the
+//! version before, so `musterctl` does this itself.
+
+use std::collections::BTreeSet;
+
+use muster_messages::hello::NodeRole;
+use muster_messages::operator::disruption::{Kind, Upgrade as ToRelease};
+use muster_messages::operator::{
+    EtcdStatusRequest, KubernetesStatusRequest, Member, Rollout, StartRolloutReply,
+};
+use muster_types::kubernetes::{CONTAINERD, KUBELET};
+
+use crate::cli::confirm::confirm;
+use crate::cli::failure::CommandFailure;
+use crate::cli::release::list_releases;
+use crate::cli::rollout::Start;
+use crate::cli::rollout::components::{ComponentChange, ETCD, ReleasedVersions, RunningVersions};
+use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::output::{Printer, non_empty, print_notice};
+
+const WHAT: &str = "plan the upgrade";
+
+/// The programs that come with containerd. Nodes report no version of them.
+const WITH_RUNTIME: [&str; 2] = ["runc", "bridge"];
+
+/// Upgrades to a release that the cluster keeps.
+pub(super) async fn run_kept(
+    (upgrade, start): (ToRelease, Start),
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
+) -> Result<(), CommandFailure> {
+    let asked = Kind::Upgrade(ToRelease { upgrades_etcd: true, ..upgrade.clone() });
+    let StartRolloutReply { rollout, programs, .. } = start.plan(asked, api).await?;
+    let rollout = rollout.unwrap_or_default();
+    let released = if programs.is_empty() {
+        listed_versions(&rollout, api).await?
+    } else {
+        programs.into_iter().map(|program| (program.name, program.version.parse().ok())).collect()
+    };
+    let nodes: Vec<_> = rollout.nodes.into_iter().map(|node| node.name).collect();
+    let reviewed = review((upgrade, &start), (&released, Some(&nodes)), api, out).await?;
+    start.run_upgrade(reviewed, api, out).await
+}
+
+/// Shows the changes on these nodes, or on all, and gets the consent. A dry run shows them with its plan, and needs none.
+pub(super) async fn review(
+    (mut upgrade, start): (ToRelease, &Start),
+    (released, nodes): (&ReleasedVersions, Option<&[String]>),
+    api: &mut ApiClient,
+    out: &mut Printer<'_>,
+) -> Result<(Kind, Vec<ComponentChange>), CommandFailure> {
+    let mut members = api.list_members_with_releases().await?.members;
+    members.retain(|member| nodes.is_none_or(|nodes| nodes.contains(&member.name)));
+    let changes = ComponentChange::all(released, &running_versions(&members, released, api).await);
+    if start.dry_run {
+        upgrade.upgrades_etcd = true;
+        return Ok((Kind::Upgrade(upgrade), changes));
+    }
+    out.note(&ComponentChange::list(&changes));
+    if let Some(change) = changes.iter().find(|change| change.irreversible) {
+        let reason = format!(
+            "the upgrade takes {}, and `musterctl rollback` cannot undo a newer minor version",
+            change.describe()
+        );
+        let question = format!("Upgrade {} for good? Take a snapshot first.", change.describe());
+        confirm(upgrade.upgrades_etcd, &reason, &question)?;
+        upgrade.upgrades_etcd = true;
+    }
+    Ok((Kind::Upgrade(upgrade), changes))
+}
+
+/// Returns what an older node tells about a release. Every packaged release has Kubernetes and etcd.
+async fn listed_versions(
+    plan: &Rollout,
+    api: &mut ApiClient,
+) -> Result<ReleasedVersions, CallError> {
+    let version = match plan.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref()) {
+        Some(Kind::Upgrade(upgrade)) => upgrade.version.as_str(),
+        _ => "",
+    };
+    print_notice(
+        "warning: this node is too old to name the etcd and the runtime of a release; `upgrade --image FILE` does",
+    );
+    let mut released = ReleasedVersions::from([("musterd".to_owned(), version.parse().ok())]);
+    let listed = list_releases(api).await?.releases.into_iter().find(|one| one.version == version);
+    if let Some(kubernetes) = listed.and_then(|release| release.kubernetes.parse().ok()) {
+        released.extend([(KUBELET.to_owned(), Some(kubernetes)), (ETCD.to_owned(), None)]);
+    }
+    Ok(released)
+}
+
+/// Asks for the versions on these members. An upgrade may be the repair of what does not answer.
+async fn running_versions(
+    members: &[Member],
+    released: &ReleasedVersions,
+    api: &mut ApiClient,
+) -> RunningVersions {
+    let of_muster =
+        |one: &Member| non_empty(one.release.clone()).or(non_empty(one.version.clone()));
+    let muster: BTreeSet<_> = members.iter().filter_map(of_muster).collect();
+    let mut running = RunningVersions::from([("musterd", muster.clone()), ("os", muster)]);
+    if released.contains_key(ETCD) && members.iter().any(|one| one.role() == NodeRole::ControlPlane)
+    {
+        let reply = api.call(
+            CallIdempotency::Idempotent,
+            WHAT,
+            EtcdStatusRequest {},
+            async |client, request| client.etcd_status(request).await,
+        );
+        let etcd = reply.await.unwrap_or_default().members;
+        running.insert(ETCD, etcd.into_iter().filter_map(|one| non_empty(one.version)).collect());
+    }
+    if ![KUBELET, CONTAINERD].iter().chain(&WITH_RUNTIME).any(|name| released.contains_key(*name)) {
+        return running;
+    }
+    let request = KubernetesStatusRequest::default();
+    let reply = api.call(CallIdempotency::Idempotent, WHAT, request, async |client, request| {
+        client.kubernetes_status(request).await
+    });
+    let mut nodes = match reply.await {
+        // The cluster runs no Kubernetes.
+        Err(CallError::Failed { .. }) => return running,
+        reply => reply.unwrap_or_default().nodes,
+    };
+    nodes.retain(|node| members.iter().any(|member| member.name == node.name));
+    running.entry(KUBELET).or_default();
+    for unit in nodes.into_iter().flat_map(|node| node.units) {
+        let program = if unit.name == CONTAINERD { CONTAINERD } else { KUBELET };
+        running.entry(program).or_default().extend(non_empty(unit.version));
+    }
+    if running.contains_key(CONTAINERD) {
+        running.extend(WITH_RUNTIME.map(|name| (name, BTreeSet::new())));
+    }
+    running
+}

@@ -1,0 +1,34 @@
+//! The status of one node's etcd, with errors as a call returns them.
+
+use muster_init::units::etcd::client::{EtcdCallError, MemberClient, MemberStatus};
+use muster_state::ClusterState;
+use muster_types::NodeId;
+use tonic::Status;
+
+/// Returns the status of a node's etcd. Fails if another node has taken its address, and answers in its place.
+pub(crate) async fn own_status(
+    state: &ClusterState,
+    node: &NodeId,
+    member: &MemberClient,
+) -> Result<MemberStatus, Status> {
+    let status = member.status().await.map_err(|e| call_status(&e))?;
+    let mut owners = state.etcd().nodes().filter(|(_, it)| it.phase.member_id() == Some(status.id));
+    match owners.find(|(owner, _)| *owner != node) {
+        None => Ok(status),
+        Some((other, _)) => Err(Status::unavailable(format!(
+            "the etcd of {} answers at {}, the last address of {}",
+            state.name_or_id(other),
+            member.endpoint().ip(),
+            state.name_or_id(node)
+        ))),
+    }
+}
+
+/// Converts an error of etcd to a gRPC error.
+pub(crate) fn call_status(error: &EtcdCallError) -> Status {
+    if error.is_transient() {
+        Status::unavailable(error.to_string())
+    } else {
+        Status::failed_precondition(error.to_string())
+    }
+}
