@@ -26,6 +26,9 @@ pub(crate) const SOURCE_FILE: &str = "/etc/muster/installed-from";
 /// `musterctl init` writes it beside the operator's copy of `node.yaml`.
 const OPERATOR_KEY: &str = "operator.key";
 
+/// `musterctl cluster create` writes it beside the `node.yaml` of a local cluster.
+const LOCAL_CLUSTER: &str = "cluster.yaml";
+
 /// Returns the text that a worker keeps; `None` if it has nothing to delete. A token of `token create` stays: a worker
 /// that is reset joins again with it.
 pub(crate) fn without_secrets(text: &str) -> Option<Zeroizing<String>> {
@@ -62,6 +65,13 @@ impl WorkerFile {
         let (text, shown) = (read_without_secrets(&self.path)?, self.path.display());
         let is_own = fs::canonicalize(&self.path).is_ok_and(|path| path == own)
             && !own.with_file_name(OPERATOR_KEY).exists();
+        if !is_own
+            && self.path.with_file_name(LOCAL_CLUSTER).exists()
+            && !self.path.starts_with("/etc")
+        {
+            // The control plane runs on the same machine, from the same file.
+            return None;
+        }
         if !is_own {
             return Some(format!(
                 "{shown}, which others may need; start the worker with a copy in {DEFAULT_CONFIG}, or delete the \

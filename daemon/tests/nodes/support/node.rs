@@ -97,6 +97,8 @@ impl LabNode {
             trust: self.trust.subscribe(),
             endpoint: endpoint.clone(),
             instances: CallerInstances::default(),
+            own_host: muster_config::HostConfig::default(),
+            blanks: Vec::new(),
         };
         // No test reads it, so no file is opened.
         let log = ProcessLog::new(LogConfig::new("musterd.log".into()));
