@@ -120,7 +120,12 @@ fn a_locked_machine_proves_only_its_own_tpm() {
 fn the_console_of_an_encrypted_machine_changes_no_setting_and_anybody_may_bring_its_passphrase() {
     use MaintenanceAction::{Apply, Unblock, Unlock, Wipe};
     let (owner, stranger) = (OperatorIdentity::generate(), OperatorIdentity::generate());
-    let apply = || Apply { node_file: String::new(), image_key: String::new(), image: Vec::new() };
+    let apply = || Apply {
+        node_file: String::new(),
+        image_key: String::new(),
+        image: Vec::new(),
+        refuses_removals: false,
+    };
     let unlock = || Unlock { passphrase: String::new() };
     for (disk, action, caller, code, is_admitted) in [
         (DiskAccess::Open, apply(), &stranger, Some(CODE), false),

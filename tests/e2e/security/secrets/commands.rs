@@ -21,6 +21,8 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("context endpoints 10.0.0.1 --context added-FORM", &[0]),
     // The last one made or added is the current one.
     ("context use lab", &[0]),
+    ("bootstrap", &[0]),
+    ("bootstrap --again", &[1]),
     ("context list", &[0]),
     ("context show", &[0]),
     ("context current", &[0]),
