@@ -429,7 +429,8 @@ impl LabCluster {
         self.ctl_bare(&all)
     }
 
-    fn ctl_bare(&self, args: &[impl AsRef<std::ffi::OsStr>]) -> Result<CommandOutput> {
+    /// Runs `musterctl` with the endpoints of its context.
+    pub fn ctl_bare(&self, args: &[impl AsRef<std::ffi::OsStr>]) -> Result<CommandOutput> {
         let mut command = self.operator.client(binary("musterctl")?);
         command.args(args).env("MUSTER_CONFIG", self.operator.dir().join("contexts"));
         command.env("HOME", self.operator.dir());

@@ -107,7 +107,16 @@ impl ApiClient {
         deadline: Instant,
     ) -> Result<FirstContact, CallError> {
         let endpoints = self.endpoints_to_try();
-        Box::pin(bootstrap::first_contact(&mut self.context, token, &endpoints, deadline)).await
+        let contact = bootstrap::first_contact(&mut self.context, token, &endpoints, deadline);
+        let contact = Box::pin(contact).await?;
+        // The only known machine may be a worker, or wait for an admin. The next attempt then asks its peers too.
+        if let FirstContact::Pending(survey) = &contact
+            && self.endpoints.is_empty()
+            && !survey.hints.is_empty()
+        {
+            self.learn([survey.hints.as_slice(), &self.context.description.learned].concat());
+        }
+        Ok(contact)
     }
 
     /// Calls only this endpoint from now on.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_messages::hello::candidate::State;
-use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole};
+use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole, Peer};
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
@@ -43,7 +43,8 @@ enum BootstrapReply {
     Cluster(TrustAnchor),
     /// A node of a cluster that cannot send its anchor yet.
     Member(UnformedNode),
-    Candidate(UnformedNode, Option<FoundingOffer>),
+    /// A machine without a cluster, with the addresses of its control-plane peers.
+    Candidate(UnformedNode, Option<FoundingOffer>, Vec<String>),
 }
 
 /// Result of the exchange with all nodes.
@@ -58,6 +59,8 @@ pub(crate) struct Survey {
     pub(crate) nodes: Vec<UnformedNode>,
     attempts: Vec<FailedAttempt>,
     offers: Vec<FoundingOffer>,
+    /// Addresses of further machines, from those that can neither found nor join.
+    pub(super) hints: Vec<String>,
     /// A node has proved that the token's cluster exists.
     pub(crate) has_cluster: bool,
     pub(crate) obstacle: Option<PermitObstacle>,
@@ -150,7 +153,8 @@ async fn ask_all(
                 query.has_cluster.set(true);
                 survey.nodes.push(node);
             }
-            Ok(BootstrapReply::Candidate(node, offer)) => {
+            Ok(BootstrapReply::Candidate(node, offer, hints)) => {
+                survey.hints.extend(hints.into_iter().filter(|_| offer.is_none()));
                 survey.offers.extend(offer);
                 survey.nodes.push(node);
             }
@@ -260,7 +264,7 @@ async fn query_address(
             ),
         ),
         ProveError::Impostor { .. } => QueryError::Failed(AttemptFailureKind::Rejected, chain(&error)),
-        ProveError::Undecided { .. } | ProveError::Failed { .. } => failed(chain(&error)),
+        ProveError::Undecided { .. } | ProveError::Claimed { .. } | ProveError::Failed { .. } => failed(chain(&error)),
     })?;
     let reply = session.client().anchor(query.request.clone()).await;
     let reply = reply.map_err(|status| failed(status.message().to_owned()))?;
@@ -268,7 +272,7 @@ async fn query_address(
 }
 
 fn parse_reply(endpoint: &str, reply: AnchorReply) -> Result<BootstrapReply, String> {
-    let AnchorReply { node, cluster_id, machine_authorities, offer, .. } = reply;
+    let AnchorReply { node, cluster_id, machine_authorities, offer, peers, .. } = reply;
     let node = node.ok_or("reply without a node")?;
     let is_member = node.state() == State::Member;
     let mut node = UnformedNode {
@@ -279,7 +283,13 @@ fn parse_reply(endpoint: &str, reply: AnchorReply) -> Result<BootstrapReply, Str
         waiting_for: node.waiting_for,
     };
     if cluster_id.is_empty() && !is_member {
-        return Ok(BootstrapReply::Candidate(node, offer));
+        let first =
+            |peer: &Peer| Some(peer.addresses.first()?.parse::<SocketAddr>().ok()?.to_string());
+        return Ok(BootstrapReply::Candidate(
+            node,
+            offer,
+            peers.iter().filter_map(first).collect(),
+        ));
     }
     if machine_authorities.is_empty() {
         if node.waiting_for.is_empty() {

@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) enum PermitObstacle {
     #[error("this context is a backup or a copy, or has met a cluster before")]
     NoRight,
-    #[error("a machine was a member of the cluster before")]
+    #[error("a machine is or was a member of the cluster")]
     WasMember,
     #[error(
         "the machines that this context has permitted do not answer, and may have founded the cluster"

@@ -146,6 +146,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         node_status: Arc::clone(&node_calls.status),
         status: status.clone(),
         token: prepared.token.token.clone(),
+        deleted_token: Some(prepared.token.id.clone()).filter(|id| id != prepared.token.token.id()),
         formation: formation.clone(),
         trust: trust_store.trust(),
         birth_fields: prepared.birth_fields(),
@@ -291,7 +292,8 @@ fn formation(
         join_only: if prepared.token.id.is_join_only() {
             Some(JoinOnlyReason::CreatedToken)
         } else {
-            node_reset::was_reset(prepared.state.path()).then_some(JoinOnlyReason::Reset)
+            node_reset::was_reset(prepared.state.path(), &prepared.token.id)
+                .then_some(JoinOnlyReason::Reset)
         },
         birth_fields: prepared.birth_fields(),
         feature_level: muster_state::feature_level::SUPPORTED,

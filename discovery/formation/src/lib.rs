@@ -22,9 +22,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-use muster_messages::hello::{
-    self, Admitted, BirthMessage, FoundingOffer, GreetReply, GreetRequest,
-};
+use muster_messages::hello::{self, Admitted, BirthMessage, GreetReply, GreetRequest};
 use muster_pki::identity::IdentityKey;
 use muster_transport::hello::permit::PermitError;
 use muster_types::{FeatureLevel, NodeName, OperatorKey, PublicKey, Role, UnixMillis};
@@ -147,7 +145,7 @@ enum Request {
     },
     Offer {
         permit: Option<hello::Permit>,
-        reply: oneshot::Sender<Result<Option<FoundingOffer>, PermitError>>,
+        reply: oneshot::Sender<Result<hello::AnchorReply, PermitError>>,
     },
     Birth {
         from: PublicKey,
@@ -231,11 +229,11 @@ impl Formation {
         self.ask(|reply| Request::Greet { candidate, hints, permit, reply }).await
     }
 
-    /// Takes an operator's permit, if there is one, and lists the machines that a permit could name.
+    /// Takes an operator's permit, if there is one, and lists the control-plane peers and the machines that a permit could name.
     pub async fn offer(
         &self,
         permit: Option<hello::Permit>,
-    ) -> Result<Option<FoundingOffer>, RequestError> {
+    ) -> Result<hello::AnchorReply, RequestError> {
         Ok(self.ask(|reply| Request::Offer { permit, reply }).await??)
     }
 

@@ -15,6 +15,9 @@ pub enum PeerUnreachable {
     /// It holds another token. Nothing proves that.
     #[error("{0}")]
     TokenUnknown(String),
+    /// It says that it belongs to a cluster of this node's token. Nothing proves that.
+    #[error("{0}")]
+    ClusterClaimed(String),
     /// It belongs to a cluster of this node's token, but refused the token.
     #[error("{0}")]
     TokenRefused(String),

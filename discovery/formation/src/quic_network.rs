@@ -43,6 +43,7 @@ impl PeerDialer for QuicNetwork {
         let session = dialled.map_err(|error| PeerUnreachable::Failed(error.to_string()))?;
         session.prove(&self.token).await.map_err(|error| match error {
             ProveError::Rejected { .. } => PeerUnreachable::TokenUnknown(error.to_string()),
+            ProveError::Claimed { .. } => PeerUnreachable::ClusterClaimed(error.to_string()),
             ProveError::Refused { .. } => PeerUnreachable::TokenRefused(error.to_string()),
             ProveError::Undecided { .. } => PeerUnreachable::TokenUndecided(error.to_string()),
             ProveError::Redirected { ref to, .. } => {

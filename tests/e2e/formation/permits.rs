@@ -131,3 +131,17 @@ fn a_file_without_a_window_and_the_backup_of_a_context_found_nothing() {
         cluster.until_healthy()
     });
 }
+
+#[test]
+fn the_address_of_a_worker_is_enough_for_the_first_contact() {
+    scenario("permit-by-worker", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        expire(&cluster)?;
+        cluster.start_all()?;
+        cluster
+            .run(&format!("context endpoints {}", cluster.node("worker-1").host.ip()))?
+            .success()?;
+        cluster.ctl_bare(&["bootstrap"])?.success()?;
+        cluster.until_complete()
+    });
+}

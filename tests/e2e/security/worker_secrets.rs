@@ -3,10 +3,12 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
+use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 use serde_json::json;
 
@@ -175,5 +177,40 @@ fn the_worker_of_an_upgraded_cluster_keeps_its_secrets_until_the_upgrade_is_fini
             ensure!(left.is_empty(), "{left}");
             Ok(())
         })
+    });
+}
+
+#[test]
+fn a_worker_without_its_token_keeps_a_wiped_control_plane_from_founding_again() {
+    scenario("worker-witness", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        let mut document = cluster.document()?;
+        let addresses: Vec<_> = cluster.nodes.values().map(|node| node.host.ip()).collect();
+        document["machine"]["discovery"]["static"] = json!(addresses);
+        cluster.write_config(&cluster.config, &document)?;
+        install_file(&cluster)?;
+        cluster.start("cp-1")?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+        cluster.until_complete()?;
+        eventually("the worker to delete its secrets", || {
+            ensure!(files_with_secrets(&cluster)?.is_empty());
+            Ok(())
+        })?;
+        cluster.stop("worker-1")?;
+        start_installed(&mut cluster, DaemonVersion::Current)?;
+        cluster.until_complete()?;
+
+        cluster.stop("cp-1")?;
+        let machine = cluster.node("cp-1").host.dir().to_owned();
+        fs::remove_dir_all(machine.join("state"))?;
+        cluster.start("cp-1")?;
+        always("no second cluster", Duration::from_secs(8), || {
+            if machine.join("state/membership.json").exists() {
+                Err("founded".to_owned())
+            } else {
+                Ok(())
+            }
+        })?;
+        cluster.run("bootstrap --again")?.success().map(drop)
     });
 }

@@ -55,6 +55,8 @@ pub struct HelloService {
     pub status: StatusWriter,
     /// The token of this node's own configuration.
     pub token: Token,
+    /// Id of the token that this member has joined with, if its configuration no longer has it.
+    pub deleted_token: Option<TokenId>,
     /// Answers until this node is a member, and late messages about the birth afterwards.
     pub formation: Option<muster_formation::Formation>,
     /// Current credentials and directory.
@@ -253,6 +255,10 @@ impl HelloHandler for HelloService {
         }
     }
 
+    fn has_deleted(&self, token: &TokenId) -> bool {
+        self.deleted_token.as_ref() == Some(token) && matches!(self.stage(), HelloStage::Other)
+    }
+
     fn knows_tokens(&self) -> bool {
         !matches!(self.stage(), HelloStage::Other) || self.status().cluster_view().is_some()
     }
@@ -372,11 +378,11 @@ impl HelloHandler for HelloService {
             HelloStage::Forming => {
                 let offer = match &self.formation {
                     Some(formation) => formation.offer(request.permit).await,
-                    None => Ok(None),
+                    None => Ok(AnchorReply::default()),
                 };
                 let offer =
                     offer.map_err(|error| Status::failed_precondition(error.to_string()))?;
-                return Ok(AnchorReply { node, offer, ..Default::default() });
+                return Ok(AnchorReply { node, ..offer });
             }
             HelloStage::Removed => return Ok(AnchorReply { node, ..Default::default() }),
         };

@@ -110,6 +110,7 @@ impl LabNode {
             node_status: Arc::clone(&node_calls.status),
             status: self.status.clone(),
             token: self.plan.token.clone(),
+            deleted_token: None,
             formation: None,
             trust: self.trust.subscribe(),
             birth_fields: BTreeMap::new(),

@@ -7,6 +7,7 @@ use muster_pki::leaf::BACKDATE;
 use muster_transport::hello::permit::BootstrapPermit;
 use muster_types::Role;
 
+use super::search::CLUSTER_TTL;
 use super::{FormationPlanner, JoinOnlyReason, LocalCandidate};
 use crate::birth::BirthRecord;
 use crate::candidate::{CandidateCommitment, FormationCandidate};
@@ -23,6 +24,23 @@ impl FormationPlanner {
         // A founder that gets the proposal before the permit refuses it.
         self.greet_again(now);
         true
+    }
+
+    /// Records that a peer says, without a proof, that it is a member of a cluster of this node's token.
+    pub fn on_cluster_claimed(&mut self, why: String, now: Instant) {
+        self.claim = Some((why, now));
+    }
+
+    /// Describes a recent claim. Anybody can make one, so the permit of a rebuild overrules it.
+    pub(super) fn claimed_cluster(&self, now: Instant) -> Option<String> {
+        let (why, at) = self.claim.as_ref().filter(|_| !self.is_rebuild())?;
+        (now.saturating_duration_since(*at) < CLUSTER_TTL).then(|| {
+            format!("a cluster to join: {why}; if that is gone, run `musterctl bootstrap --again`")
+        })
+    }
+
+    pub(super) fn is_rebuild(&self) -> bool {
+        self.permit.as_ref().is_some_and(|permit| permit.is_rebuild)
     }
 
     /// Returns true while this node holds a permit.
@@ -102,13 +120,12 @@ impl FormationPlanner {
             role: NodeRole::ControlPlane.into(),
             addresses: Vec::new(),
         };
+        let was_member = join_only.is_some() || self.claimed_cluster(now).is_some();
         Some(FoundingOffer {
             expect: u32::try_from(*expect).ok()?,
             candidates: machines.map(peer).collect(),
-            needs_permit: join_only.is_some()
-                || self.has_permit()
-                || self.missing_permit(now).is_some(),
-            was_member: join_only.is_some(),
+            needs_permit: was_member || self.has_permit() || self.missing_permit(now).is_some(),
+            was_member,
         })
     }
 }

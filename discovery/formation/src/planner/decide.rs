@@ -54,7 +54,8 @@ impl FormationPlanner {
         if self.is_search_due(now) {
             return FormationAction::Search;
         }
-        let obstacle = self.fault(now).or_else(|| self.join_only());
+        let obstacle =
+            self.fault(now).or_else(|| self.join_only()).or_else(|| self.claimed_cluster(now));
         if let Some(reason) = obstacle.or_else(|| self.conflict(now)) {
             return wait(reason, None);
         }
@@ -65,6 +66,7 @@ impl FormationPlanner {
     pub fn birth_obstacle(&self, now: Instant) -> Option<String> {
         self.fault(now)
             .or_else(|| self.join_only())
+            .or_else(|| self.claimed_cluster(now))
             .or_else(|| self.missing_permit(now))
             .or_else(|| self.other_founders())
     }
@@ -95,11 +97,10 @@ impl FormationPlanner {
     }
 
     fn join_only(&self) -> Option<String> {
-        let is_rebuild = self.permit.as_ref().is_some_and(|permit| permit.is_rebuild);
         let reason = match self.own.join_only? {
-            JoinOnlyReason::Reset if is_rebuild => return None,
+            JoinOnlyReason::Reset if self.is_rebuild() => return None,
             JoinOnlyReason::Reset => {
-                "this node was reset; to found a new one, run `musterctl bootstrap --again`"
+                "this node was reset or wiped; to found a new one, run `musterctl bootstrap --again`"
             }
             JoinOnlyReason::CreatedToken => {
                 "a token of `musterctl token create` founds none; machine.discovery.static or .dns must name a member"

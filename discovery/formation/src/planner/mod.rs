@@ -135,6 +135,8 @@ pub struct FormationPlanner {
     search: search::Search,
     /// The last news of a living cluster for this token.
     living_cluster: Option<search::LivingCluster>,
+    /// The last unproven news of such a cluster, with its time.
+    claim: Option<(String, Instant)>,
     /// The newest permit. News of a living cluster ends it.
     permit: Option<BootstrapPermit>,
     /// Two machines seen with the same identity.
@@ -160,6 +162,7 @@ impl FormationPlanner {
             not_before: now,
             search: search::Search::first(now),
             living_cluster: None,
+            claim: None,
             permit: None,
             duplicate_identity: None,
             next_decision_at: None,

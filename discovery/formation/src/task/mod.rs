@@ -269,6 +269,9 @@ impl<N: PeerDialer> FormationTask<N> {
                 self.rejections.on_dial_failed(&why, now);
                 match why {
                     PeerUnreachable::Failed(_) | PeerUnreachable::TokenUnknown(_) => {}
+                    PeerUnreachable::ClusterClaimed(why) => {
+                        self.planner.on_cluster_claimed(why, now);
+                    }
                     PeerUnreachable::TokenRefused(why) => self.planner.on_token_refused(why, now),
                     PeerUnreachable::TokenUndecided(why) => {
                         self.planner.on_token_undecided(why, now);
@@ -318,7 +321,13 @@ impl<N: PeerDialer> FormationTask<N> {
             }
             Request::Offer { permit, reply } => {
                 let taken = self.take_permit(permit, now);
-                reply.send(taken.map(|()| self.planner.offer(self.birth.record(), now))).ok();
+                let offer = self.planner.offer(self.birth.record(), now);
+                let peer =
+                    |hint: Hint| hello::Peer { addresses: hint.addresses, ..Default::default() };
+                let peers = self.greeting(now).peers.into_iter().map(peer).collect();
+                reply
+                    .send(taken.map(|()| hello::AnchorReply { peers, offer, ..Default::default() }))
+                    .ok();
             }
             Request::Birth { from, message, reply } => {
                 let from = identity::node_id(&from);

@@ -46,6 +46,10 @@ pub enum ProveError {
         to.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     Redirected { remote: SocketAddr, token: TokenId, to: Vec<SocketAddr> },
+    /// The peer says that it is a member which has deleted this token, and its control plane has not confirmed it.
+    /// Nothing proves that.
+    #[error("{remote} says that it is a worker of the cluster of the token {token}")]
+    Claimed { remote: SocketAddr, token: TokenId },
     /// The peer accepted our proof but could not give its own, so it does not hold the token. Send
     /// it nothing more.
     #[error("{remote} does not hold the token {token}; possible man-in-the-middle")]
@@ -127,6 +131,7 @@ impl HelloSession {
             Code::PermissionDenied | Code::Unauthenticated => {
                 ProveError::Rejected { remote, token: token() }
             }
+            Code::AlreadyExists => ProveError::Claimed { remote, token: token() },
             _ => ProveError::Failed { remote, token: token(), status: Box::new(status) },
         })?;
         let ProveReply { proof, refused, redirect, undecided } = reply.into_inner();

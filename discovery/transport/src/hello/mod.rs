@@ -53,6 +53,11 @@ pub trait HelloHandler: Send + Sync + 'static {
         None
     }
 
+    /// Returns true if this member has joined with the token, and no longer has it. It cannot prove that.
+    fn has_deleted(&self, _token: &TokenId) -> bool {
+        false
+    }
+
     /// Returns false while this node has not learned which tokens are valid, so that a refusal says nothing about one.
     fn knows_tokens(&self) -> bool {
         true

@@ -109,6 +109,10 @@ impl Hello for AuthenticatingHelloServer {
             {
                 return Ok(Response::new(redirect));
             }
+            if verifier.is_none() && self.handler.has_deleted(&token) {
+                session.deny();
+                return Err(Status::already_exists(""));
+            }
             let undecided = accepted.is_err() || !self.handler.knows_tokens();
             let refusal = accepted.err().unwrap_or_else(|| {
                 if !undecided {

@@ -119,3 +119,13 @@ fn an_offer_has_the_machines_that_could_sign() {
     scenario.reaches(&[5], MET);
     assert_eq!(scenario.offered(), None);
 }
+
+#[test]
+fn the_claim_of_a_worker_yields_only_to_the_permit_of_a_rebuild() {
+    let mut scenario = after(0);
+    scenario.planner.on_cluster_claimed("a worker".to_owned(), scenario.start + MET);
+    assert!(scenario.founds_with(&[1, 2]).is_none() && !scenario.signs());
+    assert!(scenario.planner.offer(&BirthRecord::NEW, scenario.start + READY).unwrap().was_member);
+    scenario.permit(&[0, 1, 2], 1, true);
+    assert!(scenario.founds_with(&[1, 2]).is_some() && scenario.signs());
+}
