@@ -189,12 +189,15 @@ fn read_stored() -> Result<MachineDefinition, String> {
 
 /// Returns the definition that is to replace the stored one, and whether its network differs.
 fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>, String> {
-    let stored = read_stored()?;
+    let (stored, is_known) = (read_stored()?, cluster.is_some());
     let wanted = MachineDefinition {
         node_file: std::fs::read_to_string(pending_node_file())
             .unwrap_or_else(|_| stored.node_file.clone()),
         cluster: cluster.unwrap_or_else(|| stored.cluster.clone()),
     };
+    if is_known {
+        keep_own_disks(&stored, &wanted)?;
+    }
     if wanted == stored {
         return remove_file(stored::path(REVERTED)).map(|()| None);
     }
@@ -209,6 +212,24 @@ fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>
     }
     let changes_network = host::changes_network(&stored.config()?.host, &checked?);
     Ok(Some((wanted, changes_network)))
+}
+
+/// An operator consents to a removal only for the members of that moment. So a machine that joins later takes no
+/// settings that would unmount one of its disks.
+fn keep_own_disks(stored: &MachineDefinition, wanted: &MachineDefinition) -> Result<(), String> {
+    if stored::path(stored::CONVERGED).exists() {
+        return Ok(());
+    }
+    // The checks of a pending file report an invalid one.
+    let Ok(own) = MachineDefinition::new(wanted.node_file.clone()).config() else { return Ok(()) };
+    match stored::dropped_disk(&own.host, &stored.cluster, &wanted.cluster) {
+        None => stored::write(stored::CONVERGED, ""),
+        Some(disk) => Err(format!(
+            "is not applied, because the cluster's machine.disks lacks {} of this machine's node.yaml; add the \
+             disk with `musterctl patch machineconfig`, or remove it with `musterctl os config`",
+            disk.device.display()
+        )),
+    }
 }
 
 /// Leaves a file that has arrived since.

@@ -30,6 +30,8 @@ pub const FAILED_ARGUMENTS: &str = "failed-arguments";
 pub const JOIN_ONLY: &str = "join-only";
 /// Id of the token that a worker has joined with. `node.yaml` may lack the token from then on, also once the state is lost.
 const TOKEN_ID: &str = "token-id";
+/// Exists once the machine has taken settings from its cluster.
+pub const CONVERGED: &str = "converged";
 /// Key and name of a new admin, to which this machine consents.
 pub const NEW_ADMIN: &str = "new-admin";
 /// The last [`PlatformFacts`], so that a member boots without its metadata service.
@@ -170,6 +172,18 @@ impl MachineDefinition {
     }
 }
 
+/// Returns a disk of `node.yaml` that is in use with the cluster's settings `before`, and no longer with `after`.
+pub fn dropped_disk<'a>(
+    own: &'a HostConfig,
+    before: &HostConfig,
+    after: &HostConfig,
+) -> Option<&'a DataDisk> {
+    let has = |cluster: &HostConfig, disk: &DataDisk| {
+        cluster.disks.as_ref().is_none_or(|all| all.iter().any(|one| one.device == disk.device))
+    };
+    own.disks.iter().flatten().find(|disk| has(before, disk) && !has(after, disk))
+}
+
 /// Refuses paths that Muster OS does not have, or that would run programs from outside of its image.
 pub fn check_for_os(config: &NodeConfig) -> Result<(), String> {
     let kubernetes = config.kubernetes.as_ref();
@@ -235,4 +249,27 @@ pub fn keep_token_id(id: &TokenId) -> Result<(), String> {
 pub fn admins(config: &NodeConfig) -> Vec<OperatorKey> {
     let admins = config.cluster.operators.iter().filter(|one| one.role == OperatorRole::Admin);
     admins.map(|admin| admin.key).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_dropped_only_by_a_list_that_begins_to_omit_it() {
+        let disk = |name: &&str| DataDisk { device: name.into(), partitions: Vec::new() };
+        let with = |names: &[&str]| HostConfig {
+            disks: Some(names.iter().map(disk).collect()),
+            ..HostConfig::default()
+        };
+        let (own, none) = (with(&["a"]), HostConfig::default());
+        let drops =
+            |before: &HostConfig, after: &HostConfig| dropped_disk(&own, before, after).is_some();
+        assert!(drops(&none, &with(&["b"])) && drops(&with(&["a"]), &with(&[])));
+        assert!(
+            !drops(&none, &none)
+                && !drops(&none, &with(&["b", "a"]))
+                && !drops(&with(&["b"]), &with(&["c"]))
+        );
+    }
 }

@@ -163,7 +163,19 @@ fn the_lists_of_the_node_file_stay(cluster: &mut LabCluster) -> Result<()> {
     ensure!(found["disks"] == json!([disk("old"), disk("new")]), "{found}");
     ensure!(found["time"]["servers"] == json!(["10.0.0.1", "10.0.0.2"]), "{found}");
 
+    shell(cluster, "m config patch --no-preview -p 'machine: {sysctls: {net.ipv4.nosuch: 1}}'")?
+        .success()?;
+    is_refused(
+        cluster,
+        "m config patch -p 'machine: {sysctls: {net.ipv4.other: 1}}'",
+        1,
+        "net.ipv4.other",
+    )?;
+    shell(cluster, "m config patch -p 'machine: {nodeLabels: {despite: nosuch}}'")?.success()?;
+
     cluster.stop("worker-1")?;
+    let link = "m patch mc --yes -n worker-1 -p 'machine: {network: {interfaces: [{interface: eth9, dhcp: true}]}}'";
+    is_refused(cluster, link, 1, "worker-1 is down")?;
     let modules = "m patch mc -n worker-1 -p 'machine: {kernel: {modules: [{name: nbd}]}}'";
     is_refused(cluster, modules, 2, "any machine.kernel.modules of node.yaml on worker-1")
 }

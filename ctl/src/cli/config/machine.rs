@@ -18,7 +18,7 @@ use super::files::reject_blanks;
 use super::options::ApplyOptions;
 use super::patch::{base, checked};
 use super::removals::values_of;
-use super::review::{losses, review_and_apply};
+use super::review::{replaced_lists, review_and_apply};
 use super::talos::documents::role_of;
 use super::talos::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
 use super::talos::inherit::{kept_items, overlay, overridden, still_inherited};
@@ -83,7 +83,7 @@ impl PatchMachine {
         change.patch(&targets, &layers, &[])?;
         // A list of the cluster replaces that of node.yaml, so the patch must start from that one.
         if ClusterConfig::parse(&change.files).is_ok() {
-            let node_files = losses(api, &change.files, &options).await?.node_files;
+            let node_files = replaced_lists(api, &change.files, &options).await?;
             change = DraftVersion::of(&before);
             change.patch(&targets, &layers, &node_files)?;
         }

@@ -31,6 +31,19 @@ pub(super) fn of_other_upload(reply: &ApplyConfigReply, name: &str) -> Option<Ve
     (loss.is_replaced || is_unknown).then(|| objects(&loss))
 }
 
+/// Finds a node that has not listed the disks or interfaces of its `node.yaml`, which the change begins to replace.
+pub(super) fn unknown_devices(reply: &ApplyConfigReply) -> Option<(&str, &str)> {
+    let answers = reply.losses.as_ref().map_or(&[][..], |losses| &losses.node_files);
+    reply.changes.iter().find_map(|group| {
+        let mut new = group.changes.iter().filter(|one| one.before.is_none());
+        let list =
+            new.find(|one| ["machine.disks", "machine.network.interfaces"].contains(&&*one.path))?;
+        let silent =
+            group.nodes.iter().find(|node| answers.iter().all(|own| own.node != **node))?;
+        Some((list.path.as_str(), silent.as_str()))
+    })
+}
+
 /// Returns the values that a node has sent, by their paths.
 pub(super) fn values_of(own: &NodeFileSettings) -> BTreeMap<String, Value> {
     let values = own.values.iter().filter(|one| HostConfig::has(&one.path));

@@ -1,7 +1,7 @@
 //! The one way to a new version: a dry run, the consent to all that it removes, then the change.
 
 use muster_config::redact;
-use muster_messages::operator::{ApplyConfigReply, ApplyConfigRequest, ConfigLosses};
+use muster_messages::operator::{ApplyConfigReply, ApplyConfigRequest, NodeFileSettings};
 use muster_types::ConfigFiles;
 use muster_types::time::whole_millis;
 
@@ -83,14 +83,18 @@ async fn preview(
     Ok(preview)
 }
 
-/// Returns what these files would remove beyond the settings in them. Changes nothing.
-pub(super) async fn losses(
+/// Returns the lists of `node.yaml` that these files would begin to replace. Changes nothing.
+pub(super) async fn replaced_lists(
     api: &mut ApiClient,
     files: &ConfigFiles,
     options: &ApplyOptions,
-) -> Result<ConfigLosses, ApplyError> {
+) -> Result<Vec<NodeFileSettings>, ApplyError> {
     let message = ApplyConfigRequest { only_losses: true, ..request(files, options) };
-    Ok(dry_run(api, files, message).await?.losses.unwrap_or_default())
+    let reply = dry_run(api, files, message).await?;
+    if let Some((path, node)) = removals::unknown_devices(&reply) {
+        return Err(ApplyError::UnknownList { path: path.to_owned(), node: node.to_owned() });
+    }
+    Ok(reply.losses.unwrap_or_default().node_files)
 }
 
 fn request(files: &ConfigFiles, options: &ApplyOptions) -> ApplyConfigRequest {
@@ -108,9 +112,9 @@ async fn dry_run(
     files: &ConfigFiles,
     message: ApplyConfigRequest,
 ) -> Result<ApplyConfigReply, ApplyError> {
-    // It waits for silent nodes, for longer than a short --timeout.
+    // It waits for silent nodes, for longer than a short --timeout, and may ask nodes twice.
     let timeout = api.timeout();
-    api.set_timeout(timeout.max(CALL_TIMEOUT));
+    api.set_timeout(timeout.max(2 * CALL_TIMEOUT));
     let reply = send(api, files, ApplyConfigRequest { dry_run: true, ..message }).await;
     api.set_timeout(timeout);
     reply

@@ -176,6 +176,7 @@ impl OperatorContext {
             floating_check::verdict(answers.clone())?;
             flag_verdict(&units, answers.clone())?;
             dns_loops::verdict(answers.clone())?;
+            Box::pin(self.keep_new_problems(caller, &mut answers)).await?;
         }
         let store = self.node_calls.releases.store().clone();
         let compare = move || config_losses::of_manifests(&before, &after, Some(&store));
@@ -184,6 +185,26 @@ impl OperatorContext {
         reply.problems = answers;
         reply.losses = Some(wire::ConfigLosses { manifests, node_files });
         Ok(reply)
+    }
+
+    /// Removes the problems that a node has with the current version too. They must not stop every other change.
+    async fn keep_new_problems(
+        &self,
+        caller: &CallContext,
+        answers: &mut Vec<wire::NodeConfigStatus>,
+    ) -> Result<(), Status> {
+        let files = find(&self.group.state(), ConfigVersion::NONE)?.files.clone();
+        let files = files.into_iter().map(|(name, text)| wire::ConfigFile { name, text }).collect();
+        let current = wire::ApplyConfigRequest { files, dry_run: true, ..Default::default() };
+        let failing = answers.iter().filter(|one| !one.problems.is_empty());
+        let names = failing.map(|one| one.node.clone()).collect();
+        for old in self.ask_machines(caller, names, &current).await {
+            for new in answers.iter_mut().filter(|new| new.node == old.node) {
+                new.problems.retain(|problem| !old.problems.contains(problem));
+            }
+        }
+        answers.retain(|node| !node.problems.is_empty() || !node.unreachable.is_empty());
+        Ok(())
     }
 
     /// Lets the nodes that get new floating addresses check them.

@@ -61,8 +61,9 @@ pub(crate) fn carry_out(
                 .to_owned(),
         ),
         MaintenanceAction::Wipe => {
-            // A damaged state may not show that the machine was a member, so every configured one counts as such.
-            let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
+            // An unusable state may be that of a member.
+            let was_member = is_member() || run_file(STORAGE_PROBLEM).exists();
+            let config = MachineDefinition::read().filter(|_| was_member).and_then(|stored| stored.config().ok());
             machine.update_seed(|seed| {
                 seed.must_erase = true;
                 seed.former_token = config.as_ref().map(stored::token_id).or(seed.former_token.take());
