@@ -114,5 +114,6 @@ check_worker() {
   # Its token is used up, so it can only return as the same member.
   on worker-1 "musterd uninstall && musterd uninstall && ! pgrep -x 'musterd|kubelet' && $install"
   on worker-1 'musterd uninstall --purge && ! compgen -G "/var/lib/a b*" && [[ ! -e /etc/muster && ! -e /opt/muster-node ]]'
+  on worker-1 '[[ -s /var/lib/misc/muster-former-token ]]'
   on worker-1 'code=0; musterd install --config worker.yaml || code=$?; musterd uninstall --purge && ((code == 78))'
 }

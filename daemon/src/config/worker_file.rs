@@ -84,6 +84,15 @@ impl WorkerFile {
     }
 }
 
+/// Deletes the secrets of the file that a worker was installed from, if that is a copy for this machine: on the
+/// file system of `/etc`, and not in the operator's directory. A share or a stick may serve further machines.
+pub(crate) fn scrub_copy(path: &Path) -> io::Result<()> {
+    let is_copy = fs::metadata(path)?.dev() == fs::metadata("/etc")?.dev()
+        && !path.with_file_name(OPERATOR_KEY).exists();
+    let text = read_without_secrets(path).filter(|_| is_copy);
+    replace(path, &text.ok_or(io::ErrorKind::InvalidInput)?)
+}
+
 /// Returns `None` unless a regular file is there and has secrets. A FIFO keeps nothing.
 fn read_without_secrets(path: &Path) -> Option<Zeroizing<String>> {
     fs::metadata(path).ok().filter(fs::Metadata::is_file)?;

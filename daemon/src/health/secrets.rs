@@ -7,6 +7,7 @@ use muster_types::text::sanitize;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
+use super::network_policies::older_workers;
 use super::warnings::MAX_FINDINGS;
 
 /// Finds the removed control-plane nodes whose keys still work.
@@ -22,7 +23,8 @@ pub(super) fn removed_key_holders(inputs: &HealthInputs) -> RuleOutcome {
     }))
 }
 
-/// Finds the workers with a file that they could not scrub, and those whose own token admits control-plane nodes.
+/// Finds the workers with a file that they could not scrub, those whose own token admits control-plane nodes, and
+/// older ones.
 pub(super) fn workers_with_secrets(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
     if state.feature_level() < WORKERS_WITHOUT_SECRETS {
@@ -46,5 +48,11 @@ pub(super) fn workers_with_secrets(inputs: &HealthInputs) -> RuleOutcome {
         };
         is_dangerous.then(|| Finding::on(name.as_str(), text()).with_next("token list"))
     });
-    found(files.chain(tokens))
+    let older = older_workers(state).into_iter().map(|name| {
+        Finding::on(
+            &name,
+            format!("{name} has an older musterd, which deletes no secret; upgrade it"),
+        )
+    });
+    found(files.chain(tokens).chain(older))
 }

@@ -15,7 +15,7 @@ use super::staging::StagedChanges;
 use super::sysctls::{NodeSysctls, SYSCTL_FILE};
 use super::systemd::{InstallLock, SERVICE, ServiceState, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE, UnitSettings};
-use crate::config::worker_file::{SOURCE_FILE, without_secrets};
+use crate::config::worker_file::{SOURCE_FILE, scrub_copy, without_secrets};
 use crate::process::args::{Args, DEFAULT_CONFIG, InstallOptions};
 use crate::process::fatal::FatalError;
 use crate::startup::prepare::{self, CheckedStartup, ConfigFile, StartupBlocker};
@@ -83,16 +83,23 @@ pub fn install(
     if has_new_sysctls {
         sysctls.apply().iter().for_each(|warning| say(warning));
     }
-    if let Some(path) = &source {
-        say(&format!(
-            "delete {} from this machine: it has secrets of the control plane, and the worker has its own copy",
-            path.display()
-        ));
-    }
 
     start(config, options, (is_running, is_member), &lock, say)?;
     drop(lock);
-    progress::follow(options.wait, say)
+    let followed = progress::follow(options.wait, say);
+    if let Some(path) = &source {
+        // Until the join, a repetition of this command needs the file.
+        let has_joined = StateDir::membership_in(checked.state_dir()).exists();
+        let shown = path.display();
+        say(&if has_joined && scrub_copy(path).is_ok() {
+            format!("deleted the secrets that this worker does not need from {shown}")
+        } else {
+            format!(
+                "delete {shown} from this machine: it has secrets of the control plane, and the worker has its own copy"
+            )
+        });
+    }
+    followed
 }
 
 /// Enables the service, and starts it unless that would restart a member unasked.
@@ -135,7 +142,7 @@ fn node_file(checked: &CheckedStartup, file: &ConfigFile, is_member: bool) -> St
     scrubbed.map_or_else(|| file.text().to_owned(), |text| text.to_string())
 }
 
-/// Returns the path of the given file, if it leaves secrets on a worker's disk. It may be the only copy, so it stays.
+/// Returns the path of the given file, if it leaves secrets on a worker's disk.
 fn source_with_secrets(
     given: &Path,
     checked: &CheckedStartup,

@@ -12,6 +12,7 @@ use super::staging::{at, ignore_missing};
 use super::systemd::{InstallLock, SERVICE, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
 use crate::config::worker_file::SOURCE_FILE;
+use crate::membership::file::NodeMembership;
 use crate::membership::node_reset;
 use crate::process::args::{Args, DEFAULT_CONFIG};
 use crate::process::fatal::FatalError;
@@ -69,6 +70,7 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
     if purge {
         if let Some(path) = &state_dir {
             StateDir::check_not_in_use(path)?;
+            remember_token(path).map_err(|error| failed(&error))?;
             node_reset::erase(path).map_err(|error| failed(&error))?;
             // A mount point or a link stays.
             fs::remove_dir(path).ok();
@@ -92,6 +94,16 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
         has_pods.then(|| "reboot to clear the pods' mounts, links and firewall rules".to_owned()),
     );
     Ok(lines.join("\n"))
+}
+
+/// Keeps a member from founding a second cluster when it is installed with the same file again.
+fn remember_token(state_dir: &Path) -> io::Result<()> {
+    let membership = NodeMembership::load(&StateDir::membership_in(state_dir)).ok().flatten();
+    let Some(token) = membership.and_then(|membership| membership.token_id) else { return Ok(()) };
+    let path = Path::new(node_reset::PURGED_TOKEN_FILE);
+    fs::create_dir_all(parent(path))
+        .and_then(|()| fs::write(path, format!("{token}\n")))
+        .map_err(at(path))
 }
 
 /// Kills containerd's shims, which outlive it and their containers.

@@ -12,6 +12,7 @@ use std::{fs, io};
 use muster_files::{PRIVATE_MODE, boot_id};
 use muster_os::paths::is_muster_os;
 use muster_os::stored;
+use muster_pki::token::TokenId;
 use muster_state::PowerAction;
 use muster_types::error::chain;
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs, unlinkat};
@@ -40,6 +41,9 @@ const KEPT: [&str; 11] = [
 
 /// The name of the order once it is carried out.
 const JOIN_ONLY: &str = "join-only";
+
+/// Id of the token of a member that `musterd uninstall --purge` has erased. It is no secret.
+pub(crate) const PURGED_TOKEN_FILE: &str = "/var/lib/misc/muster-former-token";
 
 const KUBELET_DIR: &str = "/var/lib/kubelet";
 
@@ -97,10 +101,14 @@ fn decode(text: &str) -> Option<(PowerAction, &str)> {
     Some((known.find(|then| driver_action(*then) == action)?, boot))
 }
 
-/// Returns true if this node has had a cluster before its last reset.
-pub fn was_reset(state_dir: &Path) -> bool {
+/// Returns true if this node has had a cluster before its last reset, or the cluster of this token before a purge.
+pub fn was_reset(state_dir: &Path, token: &TokenId) -> bool {
+    let was_purged =
+        fs::read_to_string(PURGED_TOKEN_FILE).is_ok_and(|id| id.trim() == token.as_str());
     // Muster OS erases the whole state.
-    state_dir.join(JOIN_ONLY).exists() || is_muster_os() && stored::path(stored::JOIN_ONLY).exists()
+    was_purged
+        || state_dir.join(JOIN_ONLY).exists()
+        || is_muster_os() && stored::path(stored::JOIN_ONLY).exists()
 }
 
 /// Continues the reset of a removed node that has stopped. Succeeds once it can start as a new node. Blocks.
@@ -269,7 +277,7 @@ mod tests {
         fs::write(state.join(RESET), encode(PowerAction::Reboot, "earlier")).unwrap();
         proceed(&state, root).unwrap();
         StateDir::check(&state).unwrap();
-        assert!(was_reset(&state));
+        assert!(was_reset(&state, muster_pki::token::Token::generate().id()));
         // The bug: the level of the former cluster kept an older version from starting.
         assert_eq!(fs::read_to_string(state.join("format")).unwrap(), "1\n");
     }

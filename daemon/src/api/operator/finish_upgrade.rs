@@ -51,7 +51,7 @@ impl OperatorContext {
         request: &wire::FinishUpgradeRequest,
     ) -> Result<Vec<wire::LevelChange>, Status> {
         if state.kubernetes().is_none() {
-            return Ok(level_changes::of_level_6(None));
+            return Ok(level_changes::of_level_6(None, &older_workers(state)));
         }
         let specs = self.node_calls.status.status.get(|node| node.kubernetes.specs.clone());
         let specs =
@@ -71,7 +71,7 @@ impl OperatorContext {
                 ))
             })?;
         }
-        Ok(level_changes::of_level_6(Some(&workloads)))
+        Ok(level_changes::of_level_6(Some(&workloads), &workloads.older_workers))
     }
 
     /// A node that does not answer is left out: its next start brings the default too.

@@ -75,13 +75,21 @@ impl Workloads {
 }
 
 /// `workloads`: `None` in a cluster without Kubernetes.
-pub(super) fn of_level_6(workloads: Option<&Workloads>) -> Vec<LevelChange> {
+pub(super) fn of_level_6(
+    workloads: Option<&Workloads>,
+    older_workers: &[String],
+) -> Vec<LevelChange> {
     let secrets = "Workers drop the founding token and the key of the Secrets from their files. If workers had that \
                    key, replace it afterwards with `musterctl pki rotate secrets`";
     let mut all = vec![
         change("founding-token", "The founding token admits only workers", &[]),
         change("worker-secrets", secrets, &[]),
     ];
+    let text = "These workers have an older musterd. Until their upgrade they keep their secrets, and their pods reach a \
+                metadata service";
+    all.extend(
+        (!older_workers.is_empty()).then(|| change("unchanged-workers", text, older_workers)),
+    );
     all.extend(workloads.into_iter().flat_map(Workloads::changes));
     all
 }
