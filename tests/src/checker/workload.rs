@@ -213,7 +213,8 @@ impl Client {
         let began = self.recorder.now();
         let answer =
             with_timeout(self.operator.list_tokens(ListTokensRequest {})).await?.into_inner();
-        let ours = answer.tokens.iter().filter(|token| token.roles == token_roles());
+        let ours =
+            answer.tokens.iter().filter(|token| token.roles == token_roles() && !token.founding);
         let seen: BTreeSet<u64> = ours.map(|token| number(&token.description)).collect();
         let read = self.read(seen, began);
         self.recorder.record(|history| history.tokens.reads.push(read));

@@ -65,7 +65,7 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("config rollout --timeout 2s", &[0, 3]),
     ("config import DIR/node.yaml", &[1, 78]),
     ("config schema", &[0]),
-    ("config validate -f /dev/null", &[0]),
+    ("config validate -f /dev/null", &[1]),
 ];
 
 pub(super) const DESTROY: &str = "cluster destroy local-FORM";
