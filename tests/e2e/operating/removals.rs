@@ -169,7 +169,7 @@ fn the_lists_of_the_node_file_stay(cluster: &mut LabCluster) -> Result<()> {
         cluster,
         "m config patch -p 'machine: {sysctls: {net.ipv4.other: 1}}'",
         1,
-        "net.ipv4.other",
+        "net/ipv4/other",
     )?;
     shell(cluster, "m config patch -p 'machine: {nodeLabels: {despite: nosuch}}'")?.success()?;
 

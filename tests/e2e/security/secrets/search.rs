@@ -62,10 +62,12 @@ fn is_proper_place(secret: &str, path: &str) -> bool {
     let is_voter = path.starts_with("cp-") || path.starts_with("operator/alone/");
     let raft = is_voter && path.contains("/state/raft/");
     if secret.starts_with("the secret of") {
-        // Configurations of machines, and an operator's context before its first contact.
+        // Configurations of machines, and an operator's context, which keeps it for `bootstrap --again`.
         let given = Path::new(path);
         return path.starts_with("operator/")
-            && (given.extension().is_some_and(|kind| kind == "yaml") || given.ends_with("token"));
+            && (given.extension().is_some_and(|kind| kind == "yaml")
+                || given.ends_with("token")
+                || given.ends_with("bootstrap-token"));
     }
     if secret.starts_with("the verifier of") || secret.ends_with("authority's key") {
         return raft;
