@@ -177,8 +177,10 @@ fn the_only_voter_reports_a_damaged_log_and_runs_until_two_nodes_are_added() {
         ensure!(!log.contains("re-initialised"), "{log}");
 
         cluster.nodes.append(&mut added);
-        cluster.start("cp-2")?;
-        cluster.start("cp-3")?;
+        for name in ["cp-2", "cp-3"] {
+            cluster.start(name)?;
+            cluster.until_shown("members", name)?;
+        }
         let mut process = cluster.node_mut("cp-1").process.take().context("a process")?;
         let status = process.wait_exit(TIMEOUT)?;
         let log = fs::read_to_string(cluster.node("cp-1").host.dir().join("musterd.log"))?;
