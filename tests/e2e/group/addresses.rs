@@ -263,8 +263,8 @@ fn a_node_finds_back_after_the_control_plane_was_replaced() {
         // etcd adds no member while a voter is off. So cp-2 stays its only learner, and cp-3 waits behind it.
         let learner = PausedEtcd::on(&cluster, "cp-2", PausedStep::Start)?;
         cluster.start_with("cp-2", &learner.config, &[])?;
-        learner.until_reached()?;
         until_own_entry(&cluster, "cp-2", votes_in_raft)?;
+        learner.until_reached()?;
         let waiting = PausedEtcd::on(&cluster, "cp-3", PausedStep::Start)?;
         cluster.start_with("cp-3", &waiting.config, &[])?;
         until_own_entry(&cluster, "cp-3", votes_in_raft)?;
