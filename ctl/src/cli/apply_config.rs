@@ -69,6 +69,7 @@ impl ApplyConfig {
         let addresses: Vec<_> = addresses.collect();
         if access.code
             || access.insecure
+            || access.recovery_key.is_some()
             || addresses.first().is_some_and(|at| is_in_maintenance(*at))
         {
             if addresses.len() != nodes.len().max(1)

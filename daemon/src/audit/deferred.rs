@@ -77,7 +77,8 @@ impl DeferredAudit {
     }
 }
 
-async fn commit(group: &RaftGroup, mut id: RequestId, mut record: RecordAudit) {
+/// Returns once the entry is in the log.
+pub(crate) async fn commit(group: &RaftGroup, mut id: RequestId, mut record: RecordAudit) {
     loop {
         match group.propose_once(id, Command::RecordAudit(record.clone()), None).await {
             Ok(CommandOutcome::Done) => return,

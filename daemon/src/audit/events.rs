@@ -110,15 +110,21 @@ fn changes(before: &NodeStatus, now: &NodeStatus) -> Vec<ObservedEvent> {
 }
 
 /// Makes one attempt. An older control plane is not asked: it would take the call for an attack.
-async fn record(node: &NodeStatusProvider, event: &ObservedEvent, nonce: u64) -> Option<()> {
+pub(crate) async fn record(
+    node: &NodeStatusProvider,
+    event: &ObservedEvent,
+    nonce: u64,
+) -> Option<()> {
     if let Some(group) = node.status.group() {
-        group.state().check_feature_level(EVENTS).ok()?;
+        group.state().check_feature_level(event.feature_level()).ok()?;
         // Without a majority each attempt would leave an entry in the log.
         group.catch_up().await.ok()?;
         let record = RecordEvent { node: group.me(), event: event.clone(), nonce };
         return group.propose(Command::RecordEvent(record)).await.ok().map(drop);
     }
-    node.status.cluster_view().filter(|view| FeatureLevel::from(view.feature_level) >= EVENTS)?;
+    node.status
+        .cluster_view()
+        .filter(|view| FeatureLevel::from(view.feature_level) >= event.feature_level())?;
     let peer = node.trust.borrow().control_plane().map(|(id, _)| *id).choose(&mut rand::rng())?;
     let request = RecordEventRequest { event: encode(event), nonce };
     NodeClient::new(node.endpoint.channel(peer)).record_event(request).await.ok().map(drop)

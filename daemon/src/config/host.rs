@@ -8,18 +8,17 @@ use std::time::Duration;
 use muster_config::HostConfig;
 use muster_os::host::{self, HostProblems};
 use muster_os::run::{read_text, remove_file};
+use muster_os::status::{StateCode, Status};
 use muster_os::stored::{self, MachineDefinition, REVERTED};
-use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, paths};
-use muster_types::{NodeId, OperatorKey, OperatorRole};
+use muster_state::rollout::SlotOperation;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::info;
 
-use super::network_hold::NetworkHold;
+use super::own_hold::OwnHold;
 use super::source::WorkerConfigSource;
 use crate::health::status::StatusReader;
-use crate::process::service_status::ServiceStatus;
 
 /// Time for networkd to carry a change out. Until then, the old settings may still answer.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -29,6 +28,9 @@ const TRIAL: Duration = Duration::from_mins(1);
 
 /// Time limit of one attempt at contact, and the pause after it.
 const PROBE: Duration = Duration::from_secs(2);
+
+/// Time for which a node waits for the slot before it reports the obstacle. Four other nodes may try and revert in it.
+const QUEUE_TIMEOUT: Duration = Duration::from_mins(5);
 
 const NETWORK: &str = "machine.network";
 
@@ -57,15 +59,12 @@ pub(super) struct HostOutcome {
 /// The part of the settings controller for Muster OS.
 #[derive(Debug)]
 pub struct HostSettings {
-    me: NodeId,
     status: StatusReader,
     /// A worker's way to the control plane.
     source: WorkerConfigSource,
-    /// The admins as they were last written to the disk. A worker knows none.
-    recorded_admins: Option<Vec<OperatorKey>>,
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     spawn_blocking(work).await.map_err(|error| error.to_string())?
@@ -73,16 +72,13 @@ async fn blocking<T: Send + 'static>(
 
 impl HostSettings {
     /// Returns `None` on another system.
-    pub fn new(me: NodeId, source: WorkerConfigSource) -> Option<Self> {
+    pub fn new(source: WorkerConfigSource) -> Option<Self> {
         let status = source.status.clone();
-        paths::is_muster_os().then_some(Self { me, status, source, recorded_admins: None })
+        paths::is_muster_os().then_some(Self { status, source })
     }
 
     /// Applies the settings of the cluster, if they are known, and a pending `node.yaml`. A trial takes up to a minute.
-    pub(super) async fn converge(&mut self, cluster: Option<HostConfig>) -> HostOutcome {
-        if let Err(why) = self.record_admins().await {
-            warn!(why, "cannot record the admins for the maintenance mode");
-        }
+    pub(super) async fn converge(&self, cluster: Option<HostConfig>) -> HostOutcome {
         let changed = self.change(cluster).await;
         let mut outcome = blocking(apply_stored).await.unwrap_or_else(|why| HostOutcome {
             problems: [("machine".to_owned(), why)].into(),
@@ -97,7 +93,9 @@ impl HostSettings {
             return Ok(());
         };
         let hold = match self.status.group().filter(|_| changes_network) {
-            Some(group) => NetworkHold::take(group, self.me, is_ready).await?,
+            Some(group) => {
+                OwnHold::take(group, SlotOperation::ChangeNetwork, QUEUE_TIMEOUT, is_ready).await?
+            }
             None => None,
         };
         let result = self.try_out(wanted).await;
@@ -149,47 +147,15 @@ impl HostSettings {
         }
         false
     }
-
-    /// Keeps a removed admin out of this machine's maintenance mode. That has no clock to trust, so it admits none who expires.
-    async fn record_admins(&mut self) -> Result<(), String> {
-        let admins = self.status.group().map(|group| {
-            let state = group.state();
-            let lasting = state.operators().filter(|one| one.nodes.is_empty() && one.ttl.is_none());
-            lasting
-                .filter(|one| one.role == OperatorRole::Admin)
-                .map(|one| one.public_key)
-                .collect::<Vec<_>>()
-        });
-        let admins = admins.unwrap_or_default();
-        if self.recorded_admins.as_ref() == Some(&admins) {
-            return Ok(());
-        }
-        let known = Some(admins.clone()).filter(|admins| !admins.is_empty());
-        blocking(move || {
-            SystemDisk::find()?.update_seed(|seed| {
-                seed.has_stale_operators = known.is_none();
-                if let Some(known) = known {
-                    seed.operators = known;
-                }
-            })
-        })
-        .await?;
-        self.recorded_admins = Some(admins);
-        Ok(())
-    }
 }
 
 fn is_ready() -> bool {
-    ServiceStatus::read(&read_text(paths::STATUS)) == Some(ServiceStatus::Ready)
-}
-
-fn read_stored() -> Result<MachineDefinition, String> {
-    MachineDefinition::read().ok_or_else(|| "cannot read node.yaml".to_owned())
+    matches!(Status::of_daemon(), Ok(Some(Status { code: StateCode::Ready, .. })))
 }
 
 /// Returns the definition that is to replace the stored one, and whether its network differs.
 fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>, String> {
-    let (stored, is_known) = (read_stored()?, cluster.is_some());
+    let (stored, is_known) = (MachineDefinition::stored()?, cluster.is_some());
     let wanted = MachineDefinition {
         node_file: std::fs::read_to_string(pending_node_file())
             .unwrap_or_else(|_| stored.node_file.clone()),
@@ -241,7 +207,7 @@ fn forget_pending(done: &MachineDefinition) -> Result<(), String> {
 
 /// Applies the stored settings, which also ends a trial that has failed.
 fn apply_stored() -> Result<HostOutcome, String> {
-    let config = read_stored()?.config()?.host;
+    let config = MachineDefinition::stored()?.config()?.host;
     host::apply_live(&config)?;
     let (booted, mut problems) = host::booted();
     problems.extend(host::network_problem(&config).map(|why| (NETWORK.to_owned(), why)));

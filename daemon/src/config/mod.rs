@@ -3,7 +3,8 @@
 
 pub mod agreed;
 pub mod host;
-mod network_hold;
+pub(crate) mod maintenance;
+mod own_hold;
 pub mod registries;
 pub mod settings;
 pub mod source;

@@ -120,11 +120,11 @@ impl SettingsController {
 
     /// Applies the settings that only Muster OS has, and returns their problems.
     async fn converge_host(
-        &mut self,
+        &self,
         current: Option<&FetchConfigReply>,
         status: &mut ConfigStatus,
     ) -> BTreeMap<String, String> {
-        let Some(host) = &mut self.host else { return BTreeMap::new() };
+        let Some(host) = &self.host else { return BTreeMap::new() };
         let own = current.and_then(|current| {
             let settings = agreed::of_files(&current.files).ok()?.settings(&self.name, self.role);
             Some(settings.host)

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::{env, fmt, io};
 
-use muster_os::paths::{STATUS, is_muster_os};
-use muster_os::run::write_file;
+use muster_os::paths::is_muster_os;
+use muster_os::status::{StateCode, Status};
 use muster_types::text::sanitize;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
@@ -36,7 +36,13 @@ impl ServiceStatus {
     /// Returns true if systemd has got the status. Never blocks.
     pub(crate) fn publish(&self) -> bool {
         if is_muster_os() {
-            return write_file(STATUS, self.to_string(), muster_files::PRIVATE_MODE).is_ok();
+            let code = match self {
+                Self::Outside(_) => StateCode::Outside,
+                Self::Rejected(_) => StateCode::Rejected,
+                Self::Joined(_) => StateCode::Joined,
+                Self::Ready => StateCode::Ready,
+            };
+            return Status::new(code, self.to_string()).publish().is_ok();
         }
         let send = || {
             let name = env::var_os(SOCKET).ok_or(io::ErrorKind::NotFound)?;

@@ -27,6 +27,10 @@ pub enum ObservedEvent {
     ConfigDrift {
         path: String,
     },
+    /// A worker has admitted a request in the maintenance mode of Muster OS.
+    Maintenance {
+        request: String,
+    },
 }
 
 impl ObservedEvent {
@@ -45,6 +49,7 @@ impl ObservedEvent {
             Self::UnitStarted { unit } => ("unit-started", unit, ""),
             Self::UnitExited { unit, reason } => ("unit-exited", unit, reason),
             Self::ConfigDrift { path } => ("config-drift", path, ""),
+            Self::Maintenance { request } => ("os-maintenance", request, ""),
         }
     }
 }

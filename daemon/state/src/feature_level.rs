@@ -14,7 +14,7 @@ use super::command::{
 use super::rollout::{Disruption, DrainPolicy, EXEC_CHECK};
 use super::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, Member, OPERATOR_CHANGES,
-    RefusalKind,
+    ObservedEvent, RefusalKind,
 };
 
 /// The highest level that this version supports.
@@ -73,6 +73,13 @@ pub const REVOCATION: FeatureLevel = FeatureLevel(6);
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
 
+impl ObservedEvent {
+    /// The level that a reader needs.
+    pub const fn feature_level(&self) -> FeatureLevel {
+        if matches!(self, Self::Maintenance { .. }) { FeatureLevel(6) } else { EVENTS }
+    }
+}
+
 impl Command {
     /// The level that a reader needs: the highest of the variant, its fields and their values. No
     /// other code decides this. A command above the cluster's level is never appended to the log.
@@ -97,7 +104,7 @@ impl Command {
             Self::StepRollout(StepRollout { step: RolloutStep::Reencrypt, .. }) => NEWER_ROLLOUTS,
             Self::ListApplicant(_) | Self::ApproveApplicant(_) => APPROVALS,
             Self::ChangeSlot(_) => SLOT_HOLDS,
-            Self::RecordEvent(_) => EVENTS,
+            Self::RecordEvent(record) => record.event.feature_level(),
             Self::Recover(_) => RECOVERY,
             Self::DeclareDestroyed(_) => REVOCATION,
             Self::RestoreEtcd(_) => ETCD_RESTORE,

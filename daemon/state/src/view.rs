@@ -14,7 +14,7 @@ use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect;
 use muster_pki::token::TokenId;
 use muster_types::time::whole_millis;
-use muster_types::{ConfigVersion, LogIndex, NodeId, UnixMillis};
+use muster_types::{ConfigVersion, LogIndex, NodeId, OperatorKey, OperatorRole, UnixMillis};
 
 use super::etcd::EtcdMemberPhase;
 use super::{
@@ -60,7 +60,14 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
             .collect(),
         is_delta: false,
         departed: Vec::new(),
+        admins: lasting_admins(state).map(|key| key.to_string()).collect(),
     }
+}
+
+/// The admins of all nodes whose access does not expire. The maintenance mode has no clock to trust.
+pub fn lasting_admins(state: &ClusterState) -> impl Iterator<Item = OperatorKey> {
+    let lasting = state.operators().filter(|one| one.nodes.is_empty() && one.ttl.is_none());
+    lasting.filter(|one| one.role == OperatorRole::Admin).map(|one| one.public_key)
 }
 
 /// The whole configuration in force. It may have secrets of the control plane, so no worker gets it as it is.

@@ -50,6 +50,11 @@ fn key_file() -> Result<String, String> {
     is_whole.then_some(path).ok_or_else(|| format!("its {PASSPHRASE} is damaged"))
 }
 
+/// Returns the passphrase of the open disk.
+pub fn passphrase() -> Result<String, String> {
+    key_file().map(read_text)
+}
+
 /// Returns true if the machine waits for a recovery key.
 pub fn is_locked() -> bool {
     Path::new(LOCKED).exists()

@@ -66,7 +66,7 @@ pub fn wanted_arguments() -> Vec<String> {
     if is_signed() {
         return Vec::new();
     }
-    let config = MachineDefinition::read().and_then(|definition| definition.config().ok());
+    let config = MachineDefinition::stored().and_then(|definition| definition.config()).ok();
     let wanted = config.map(|config| config.host.kernel_args.unwrap_or_default());
     wanted.filter(|wanted| !have_failed(wanted)).unwrap_or_else(entries::booted_arguments)
 }
@@ -169,12 +169,20 @@ fn forget_choices() {
     }
 }
 
+/// Returns the running entry, if that is on trial and there is another.
+fn trial_entry(booted: BootSlot) -> Option<StoredEntry> {
+    passed_over(booted).1.filter(|own| own.entry.is_on_trial && esp().entries().len() > 1)
+}
+
+/// Returns true if [`give_up_trial`] would change the next boot.
+pub fn can_give_up_trial(booted: BootSlot) -> bool {
+    trial_entry(booted).is_some()
+}
+
 /// Lets the next boot pass over the running entry, if that is on trial and there is another. Returns true then.
 pub fn give_up_trial(booted: BootSlot) -> Result<bool, String> {
     let _lock = entries::lock()?;
-    let own =
-        passed_over(booted).1.filter(|own| own.entry.is_on_trial && esp().entries().len() > 1);
-    own.map_or(Ok(false), |own| esp().exhaust(&own).map(|()| true))
+    trial_entry(booted).map_or(Ok(false), |own| esp().exhaust(&own).map(|()| true))
 }
 
 /// Gives the running entry its try back without a boot record, on a machine whose state is unusable.

@@ -2,6 +2,7 @@
 //! (docs/design/17-os.md). The program of this crate runs before and beside `musterd`. systemd does the work; this
 //! code decides and writes its files. Every function blocks, and every error is a message for the operator.
 
+pub mod admins;
 pub mod console_addresses;
 mod data_disks;
 pub mod encryption;
@@ -23,6 +24,7 @@ pub mod run;
 pub mod secure_boot;
 pub mod seed;
 pub mod slot;
+pub mod status;
 pub mod stored;
 pub mod system_disk;
 pub mod tpm;

@@ -1,5 +1,7 @@
 //! The maintenance mode: the API of a machine whose `musterd` does not serve, and the search for machines on a link.
 
+pub mod access;
+pub mod clearance;
 pub mod client;
 pub mod discovery;
 pub mod messages;

@@ -21,7 +21,7 @@ pub const CONFIG: &str = "/config";
 /// Files of this boot.
 pub const RUN: &str = "/run/muster-os";
 
-/// A line about what `musterd` waits for, or why it has stopped.
+/// The [`crate::status::Status`] of `musterd`: what it waits for, or why it has stopped.
 pub const STATUS: &str = "/run/muster-os/status";
 
 /// The seed, and the small files of the image. Only a live system has it.

@@ -77,7 +77,7 @@ pub fn follow(
     let (mut state, network) =
         (PlatformState::read().unwrap_or_default(), PlatformFacts::read().network);
     // The maintenance mode must be reachable without DHCP too.
-    if MachineDefinition::read().is_none() && network != HostConfig::default() {
+    if MachineDefinition::read() == Ok(None) && network != HostConfig::default() {
         host::apply_live(&network.with(seed.clone().host_while_locked()))
             .map_or_else(|why| log(&why), drop);
     }
@@ -144,7 +144,7 @@ fn log(line: &str) {
 
 /// Returns true if the machine has `node.yaml`, and will have it at its next boot.
 fn is_installed() -> bool {
-    !Path::new(LIVE).exists() && MachineDefinition::read().is_some()
+    !Path::new(LIVE).exists() && MachineDefinition::read() != Ok(None)
 }
 
 fn metadata_url(seed: &Seed) -> Result<Option<MetadataUrl>, String> {

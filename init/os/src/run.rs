@@ -38,6 +38,14 @@ pub fn read_text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
+/// Returns the text of a file; `None` only if there is no such file. It is for reads that decide something.
+pub fn read_optional(path: impl AsRef<Path>) -> Result<Option<String>, String> {
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).cannot(format!("read {}", path.as_ref().display())),
+    }
+}
+
 /// Replaces a file atomically, unless it has this content. Creates its directory.
 pub fn write_file(
     path: impl AsRef<Path>,

@@ -8,6 +8,7 @@
 mod tests;
 
 use std::fs::File;
+use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -20,6 +21,9 @@ use crate::run::Attempted as _;
 
 /// Bytes of the region.
 pub const SIZE: usize = 1 << 20;
+
+/// Name of its partition on a system disk.
+pub const PARTITION: &str = "muster-seed";
 
 /// File of an encrypted configuration with the part that a thief must neither read nor change.
 pub(crate) const PRIVATE: &str = "seed.json";
@@ -42,9 +46,12 @@ pub struct Seed {
     pub node_file: Option<String>,
     /// The admins who may use the maintenance mode.
     pub operators: Vec<OperatorKey>,
-    /// The machine is a worker, which does not learn when one of them is removed.
+    /// Admins whose removal the machine has seen. No `node.yaml` brings them back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed_operators: Vec<OperatorKey>,
+    /// The machine is a worker, which may have been out of contact when one of them was removed.
     pub has_stale_operators: bool,
-    /// With it the machine proves to an operator that it is theirs. It opens nothing.
+    /// With it the machine proves to an operator that it is theirs: [`crate::maintenance::proof`]. It opens nothing.
     pub image_key: Option<String>,
     /// State and configuration are to be erased.
     pub must_erase: bool,
@@ -68,6 +75,18 @@ pub struct Seed {
     pub extensions: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// Name of the node's cluster, for a medium that finds this disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// Times that a medium has asked the firmware for this disk since it last booted. `None` if its image does not count.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hand_overs: Option<u8>,
+    /// Of a rescue medium: the only key that it makes an admin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rescue_key: Option<OperatorKey>,
+    /// The fields of a newer version, which an older medium or slot must not drop.
+    #[serde(flatten)]
+    pub unknown: serde_json::Map<String, serde_json::Value>,
 }
 
 /// Omits the values: two are secrets.
@@ -92,16 +111,7 @@ impl Seed {
 
     /// Returns the two seeds of an encrypted disk: that for its partition, and the text for [`PRIVATE`].
     pub(crate) fn split(&self) -> Result<(Self, String), String> {
-        let Self { operators, has_stale_operators, image_key, platform, metadata_url, .. } =
-            self.clone();
-        let private = Self {
-            operators,
-            has_stale_operators,
-            image_key,
-            platform,
-            metadata_url,
-            ..Self::default()
-        };
+        let private = Self::default().with_private(self.clone());
         let text = serde_json::to_string(&private).cannot("encode the seed")?;
         // It outlives the erasure of that text.
         let image_key = private.image_key.filter(|_| self.must_erase);
@@ -110,9 +120,19 @@ impl Seed {
 
     /// Reverses [`Self::split`]. Whom the machine obeys, and its platform, come only from the text: a thief can change the partition.
     pub(crate) fn join(self, private: &str) -> Self {
-        let Self { operators, has_stale_operators, image_key, platform, metadata_url, .. } =
-            serde_json::from_str(private).unwrap_or_default();
-        Self { operators, has_stale_operators, image_key, platform, metadata_url, ..self }
+        self.with_private(serde_json::from_str(private).unwrap_or_default())
+    }
+
+    fn with_private(self, private: Self) -> Self {
+        Self {
+            operators: private.operators,
+            removed_operators: private.removed_operators,
+            has_stale_operators: private.has_stale_operators,
+            image_key: private.image_key,
+            platform: private.platform,
+            metadata_url: private.metadata_url,
+            ..self
+        }
     }
 
     /// Returns the whole region.
@@ -155,11 +175,20 @@ impl Seed {
     }
 
     /// Reads a partition or a file. A damaged seed is an empty one, which leaves the code of the console.
-    pub fn read(path: &Path) -> Self {
-        File::open(path)
-            .ok()
-            .and_then(|file| Self::recover(&region_at(&file, 0)))
-            .unwrap_or_default()
+    pub fn read(path: &Path) -> Result<Self, String> {
+        let mut region = Vec::new();
+        let read =
+            File::open(path).and_then(|file| file.take(SIZE as u64).read_to_end(&mut region));
+        read.cannot(format!("read {}", path.display()))?;
+        Ok(Self::recover(&region).unwrap_or_default())
+    }
+
+    /// Changes the seed in a partition or a file. It is written only if it differs.
+    pub fn update(path: &Path, change: impl FnOnce(&mut Self)) -> Result<(), String> {
+        let before = Self::read(path)?;
+        let mut seed = before.clone();
+        change(&mut seed);
+        if seed == before { Ok(()) } else { seed.write(path) }
     }
 
     /// Overwrites the region in a partition.

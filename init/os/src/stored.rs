@@ -1,7 +1,6 @@
 //! The files on the configuration partition. It outlives the state, and every boot begins with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_boot::Digest;
@@ -15,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hardware::machine_ids;
 use crate::paths::{BUNDLED, CONFIG};
-use crate::run::{Attempted as _, read_text, write_file};
+use crate::run::{Attempted as _, read_optional, read_text, write_file};
 
 pub const NODE_FILE: &str = "node.yaml";
 /// The node's name, once it is chosen.
@@ -34,6 +33,8 @@ const TOKEN_ID: &str = "token-id";
 pub const CONVERGED: &str = "converged";
 /// Key and name of a new admin, to which this machine consents.
 pub const NEW_ADMIN: &str = "new-admin";
+/// Exists if a rescue medium has written [`NEW_ADMIN`]. Any medium of 0.1.0 writes that for the console's code alone.
+pub const RESCUED: &str = "rescued";
 /// The last [`PlatformFacts`], so that a member boots without its metadata service.
 const PLATFORM_FACTS: &str = "platform.json";
 
@@ -45,9 +46,9 @@ pub fn write(name: &str, text: &str) -> Result<(), String> {
     write_file(path(name), text, PRIVATE_MODE)
 }
 
-/// Returns true if the node has joined a cluster.
+/// Returns true if the node has joined a cluster. A state that cannot be read may be that of a member.
 pub fn is_member() -> bool {
-    Path::new(DEFAULT_STATE_DIR).join("membership.json").exists()
+    Path::new(DEFAULT_STATE_DIR).join("membership.json").try_exists().unwrap_or(true)
 }
 
 /// What a platform says about this machine, apart from the user data.
@@ -109,10 +110,17 @@ impl MachineDefinition {
     }
 
     /// Returns `None` for a machine without `node.yaml`.
-    pub fn read() -> Option<Self> {
-        let node_file = fs::read_to_string(path(NODE_FILE)).ok()?;
-        let cluster = serde_json::from_str(&read_text(path(CLUSTER_SETTINGS))).unwrap_or_default();
-        Some(Self { node_file, cluster })
+    pub fn read() -> Result<Option<Self>, String> {
+        let Some(node_file) = read_optional(path(NODE_FILE))? else { return Ok(None) };
+        let parse =
+            |text: String| serde_json::from_str(&text).cannot(format!("read {CLUSTER_SETTINGS}"));
+        let cluster = read_optional(path(CLUSTER_SETTINGS))?.map(parse).transpose()?;
+        Ok(Some(Self { node_file, cluster: cluster.unwrap_or_default() }))
+    }
+
+    /// Like [`Self::read`], for a machine that must have one.
+    pub fn stored() -> Result<Self, String> {
+        Self::read()?.ok_or_else(|| format!("the machine has no {NODE_FILE}"))
     }
 
     pub fn store(&self) -> Result<(), String> {
@@ -143,7 +151,8 @@ impl MachineDefinition {
 
     /// Returns the name that the machine has or is given; `None` if it is still to be chosen.
     pub fn name(&self) -> Result<Option<NodeName>, String> {
-        let (stored, given) = (read_text(path(NAME)).parse().ok(), self.document()?.hostname());
+        let stored = read_optional(path(NAME))?.and_then(|name| name.trim().parse().ok());
+        let given = self.document()?.hostname();
         Ok(if is_member() { stored.or(given) } else { given.or(stored) })
     }
 

@@ -10,14 +10,13 @@ use crate::encryption::{self, NewConfig};
 use crate::hardware::{self, Disk, Partition};
 use crate::luks::{Binding, HEADER_BYTES, Volume};
 use crate::paths::{CONFIG, ESP, PARTITIONS};
-use crate::run::{Attempted as _, mount, read_text, run, settle};
-use crate::seed::{PRIVATE, Seed};
+use crate::run::{Attempted as _, mount, read_optional, read_text, run, settle};
+use crate::seed::{self, PRIVATE, Seed};
 use crate::{entries, stored};
 
 /// Names in the partition table. deploy/os/root/usr/lib/muster-os/repart.d has them too.
 pub const ESP_PARTITION: &str = "muster-esp";
 pub const CONFIG_PARTITION: &str = "muster-config";
-const SEED_PARTITION: &str = "muster-seed";
 const STATE_PARTITION: &str = "muster-var";
 
 const CONFIG_OPTIONS: &str = "nodev,nosuid,noexec";
@@ -80,25 +79,33 @@ impl SystemDisk {
     }
 
     fn seed_partition(&self) -> Result<&Path, String> {
-        Ok(Path::new(&self.disk.partition(SEED_PARTITION)?.path))
+        Ok(Path::new(&self.disk.partition(seed::PARTITION)?.path))
     }
 
+    /// Returns an empty seed if it cannot be read, which admits no key and orders nothing.
     pub fn seed(&self) -> Seed {
-        let seed = self.seed_partition().map(Seed::read).unwrap_or_default();
-        if encryption::is_active() { seed.join(&read_text(stored::path(PRIVATE))) } else { seed }
+        self.read_seed().unwrap_or_default()
+    }
+
+    pub fn read_seed(&self) -> Result<Seed, String> {
+        let seed = Seed::read(self.seed_partition()?)?;
+        if !encryption::is_active() {
+            return Ok(seed);
+        }
+        Ok(seed.join(&read_optional(stored::path(PRIVATE))?.unwrap_or_default()))
     }
 
     /// Changes the seed. It is written only if it differs.
     pub fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
         let _lock = entries::lock()?;
-        let (mut seed, partition) = (self.seed(), self.seed_partition()?);
+        let (mut seed, partition) = (self.read_seed()?, self.seed_partition()?);
         change(&mut seed);
         if encryption::is_active() {
             let (public, private) = seed.split()?;
             stored::write(PRIVATE, &private)?;
             seed = public;
         }
-        if seed == Seed::read(partition) { Ok(()) } else { seed.write(partition) }
+        Seed::update(partition, |stored| *stored = seed)
     }
 
     pub fn mount_esp(&self) -> Result<(), String> {
@@ -167,7 +174,7 @@ impl SystemDisk {
         self.empty(STATE_PARTITION)?;
         self.update_seed(|seed| {
             (seed.must_erase, seed.was_erased, seed.has_stale_operators) = (false, true, false);
-            (seed.interfaces, seed.extensions, seed.name) = (None, None, None);
+            (seed.interfaces, seed.extensions, seed.name, seed.cluster) = (None, None, None, None);
         })
     }
 

@@ -46,6 +46,7 @@ with_call_actions! {
     ApproveNode "approve-node" "a machine with the founding token was allowed to join the control plane";
     RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
     DeclareDestroyed "declare-destroyed" "an admin said that the machine of a removed control-plane node is destroyed";
+    OsMaintenance "os-maintenance" "a control-plane node admitted a request in the maintenance mode of Muster OS";
     Recover "recover" "the cluster was continued without its majority";
     EtcdRestore "etcd-restore" "a restore of etcd began, replaced the data, failed or was aborted";
     ApplyConfig "apply-config" "a new version of the configuration was made";

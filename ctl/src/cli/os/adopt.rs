@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_os::maintenance::client::Provenance;
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
-use muster_os::maintenance::proof::image_key;
+use muster_os::maintenance::proof::{image_key, machine_key};
 use muster_os::stored::hardware_name;
 
 use super::discover::allow_search;
@@ -45,13 +46,9 @@ impl Adopt {
     ) -> Result<(), CommandFailure> {
         let (text, document) = read_node_file(&self.file)?;
         for address in self.addresses {
-            let machine = MaintainedMachine::new(address, self.access, context)?;
-            let described = machine.open()?.machine().clone();
-            let ids: Vec<_> = described
-                .uuid
-                .into_iter()
-                .chain(described.interfaces.into_iter().map(|one| one.mac))
-                .collect();
+            let machine = MaintainedMachine::new(address, self.access.clone(), context)?;
+            let described = machine.introduce()?;
+            let ids = described.hardware_ids();
             let document = document.clone().on_machine(&ids);
             let name = document.hostname().unwrap_or_else(|| hardware_name(&ids));
             let config =
@@ -67,15 +64,20 @@ impl Adopt {
                         .await?,
                 );
             }
+            let session = machine.open_as(config.role)?;
+            let id = match session.provenance(&machine.operator) {
+                Some(Provenance::Machine { id, .. }) => id,
+                _ => ids.into_iter().next().unwrap_or_default(),
+            };
             let action = MaintenanceAction::Apply {
                 node_file: for_new_machines(&text, &document, Some(context)),
-                image_key: image_key(&machine.operator),
+                image_key: machine_key(&image_key(&machine.operator), &id, config.role),
                 image: release.iter().flat_map(OsRelease::files).collect(),
                 refuses_removals: !self.yes,
             };
             let upload =
                 |to: &mut dyn Transfer| release.iter().try_for_each(|release| release.send(to));
-            let outcome = machine.request(action, upload)?;
+            let outcome = machine.request_in(session, action, upload)?;
             allow_search(context)?;
             out.item(&MachineOutcome { address: address.ip(), outcome })?;
         }

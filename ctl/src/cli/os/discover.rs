@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use muster_os::maintenance::discovery::{Announcement, local_links, search};
 use muster_os::maintenance::messages::MachineDescription;
+use muster_os::status::StateCode;
 use muster_types::text::sanitize;
 use serde::Serialize;
 
@@ -150,7 +151,7 @@ impl Render for FoundMachines {
         if self.machines.is_empty() {
             return "No machine answers on UDP port 50001. Name one behind a router: musterctl discover ADDRESS".to_owned();
         }
-        let is_new = |one: &MachineDescription| !one.state.starts_with("is locked");
+        let is_new = |one: &MachineDescription| one.state_code != StateCode::Locked;
         let waits = self.machines.iter().any(|machine| {
             machine.maintenance.as_ref().is_some_and(is_new) && machine.cluster.is_empty()
         });

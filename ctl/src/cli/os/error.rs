@@ -30,6 +30,11 @@ pub(super) enum OsError {
     )]
     Unproven(SocketAddr),
     #[error(
+        "{0} has been a worker, and the file makes it a control-plane node, so nothing was sent\n\
+         try: to give it that role, --code with the code on its console"
+    )]
+    WasWorker(SocketAddr),
+    #[error(
         "{0} does not have this code, so nothing was sent\ntry: the code that its console shows now"
     )]
     WrongCode(SocketAddr),
@@ -60,6 +65,7 @@ impl CommandError for OsError {
             Self::Config(_) => ExitCode::Config,
             Self::Unreachable { .. } => ExitCode::Unreachable,
             Self::Unproven(_)
+            | Self::WasWorker(_)
             | Self::WrongCode(_)
             | Self::Refused { .. }
             | Self::RecoveryKey { .. }

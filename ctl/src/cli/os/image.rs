@@ -7,12 +7,14 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use muster_config::{ConfigDocument, MAX_BYTES, for_workers, without_window};
+use muster_os::admins;
 use muster_os::maintenance::proof::image_key;
 use muster_os::platform::{MetadataUrl, Platform};
 use muster_os::seed::Seed;
 use muster_os::stored::{check_for_os, hardware_name};
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
+use muster_types::OperatorKey;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -51,6 +53,9 @@ pub(crate) struct Image {
     /// Lifetime of that token
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "24h", requires = "worker")]
     ttl: Duration,
+    /// For `os recover-admin`: the public key of the new admin. The medium adds no other key, and needs no context
+    #[arg(long, value_name = "PUBLIC", conflicts_with_all = ["config", "platform"])]
+    rescue: Option<OperatorKey>,
     /// Where the machines get their user data, name and network [default: by the firmware's DMI data]
     #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(Platform::ALL.map(Platform::as_str)).try_map(|name| name.parse::<Platform>()))]
     platform: Option<Platform>,
@@ -137,6 +142,18 @@ impl Image {
         let ending = self.file.extension().and_then(|ending| ending.to_str());
         let ending = ending.filter(|ending| ["iso", "efi"].contains(ending)).unwrap_or("raw");
         let from = self.from.map_or_else(|| find_image(ending), Ok)?;
+        if self.rescue.is_some() {
+            fill(&from, &self.file, &Seed { rescue_key: self.rescue, ..Seed::default() })?
+                .commit()?;
+            let (file, secrets) = (self.file, Secrets::None);
+            return Ok(out.show(&Written {
+                file,
+                from,
+                secrets,
+                platform: None,
+                rescue: self.rescue,
+            })?);
+        }
         let config = self.config.as_deref().map(read_node_file).transpose()?;
         let context = if config.is_some() && !self.worker { context.ok() } else { Some(context?) };
         let operator = context.as_ref().map(ClusterContext::identity).transpose()?;
@@ -150,12 +167,10 @@ impl Image {
         let is_private = !self.worker && ending != "efi" && platform.is_none();
         let seed = Seed {
             node_file,
-            // A configuration names its admins itself.
-            operators: operator
-                .iter()
-                .filter(|_| config.is_none())
-                .map(OperatorIdentity::public_key)
-                .collect(),
+            operators: match &config {
+                Some((text, _)) => admins::named_in(text),
+                None => operator.iter().map(OperatorIdentity::public_key).collect(),
+            },
             image_key: operator.as_ref().filter(|_| is_private).map(image_key),
             platform: self.platform.map(|platform| platform.to_string()),
             metadata_url: self.metadata_url.map(|url| url.to_string()),
@@ -173,7 +188,7 @@ impl Image {
             (Some(_), true) => Secrets::WorkerToken,
             (Some(_), false) => Secrets::All,
         };
-        Ok(out.show(&Written { file: self.file, from, secrets, platform })?)
+        Ok(out.show(&Written { file: self.file, from, secrets, platform, rescue: None })?)
     }
 }
 
@@ -194,11 +209,17 @@ struct Written {
     secrets: Secrets,
     #[serde(skip_serializing_if = "Option::is_none")]
     platform: Option<Platform>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rescue: Option<OperatorKey>,
 }
 
 impl Render for Written {
     fn prose(&self) -> String {
         let rest = match self.secrets {
+            Secrets::None if self.rescue.is_some() => {
+                "It has no secret.\n\n\
+                 Next: boot it on a control-plane machine, then musterctl os recover-admin ADDRESS --code --public-key PUBLIC"
+            }
             Secrets::None if self.platform.is_some() => {
                 "It has no secret. Its machines take node.yaml from their user data.\n\n\
                  Next: convert it with deploy/os/cloud.sh; docs/guide/platforms.md has the steps"

@@ -2,28 +2,38 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use muster_os::maintenance::PORT;
-use muster_os::maintenance::client::MaintenanceSession;
+use muster_os::maintenance::client::{CallerSecrets, MaintenanceSession, Provenance};
 use muster_os::maintenance::messages::{MachineDescription, MaintenanceAction, Reply, Transfer};
 use muster_os::maintenance::proof::normalize_code;
+use muster_os::recovery::DiskSecret;
+use muster_os::status::StateCode;
 use muster_pki::operator::OperatorIdentity;
+use muster_types::Role;
 use muster_types::text::sanitize;
 use zeroize::Zeroizing;
 
 use super::error::OsError;
+use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
+use crate::cli::parse;
 use crate::clock::now;
 use crate::context::ClusterContext;
+use crate::files;
 use crate::output::print_notice;
 
 /// Time limit for a machine to describe itself.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Bytes of a file with recovery keys.
+const MAX_KEY_FILE: usize = 64 << 10;
+
 /// How a machine and its operator prove themselves.
-#[derive(Debug, Clone, Copy, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct MachineAccessOptions {
     /// For a machine in maintenance mode: read the code on its console from standard input, in place of your key
     #[arg(long)]
@@ -31,6 +41,9 @@ pub(crate) struct MachineAccessOptions {
     /// For such a machine: go on although it cannot prove that it has an image of yours
     #[arg(long, short, conflicts_with = "code")]
     pub(crate) insecure: bool,
+    /// For such a machine with an encrypted disk: file with a recovery key, in place of your key
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
+    pub(crate) recovery_key: Option<PathBuf>,
 }
 
 /// Parses an address, which may be link-local as in `fe80::1%eth0`.
@@ -42,7 +55,16 @@ pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
 /// Returns the description of a machine, which anybody may ask for.
 pub(super) fn describe(address: SocketAddr, timeout: Duration) -> io::Result<MachineDescription> {
     let session = MaintenanceSession::open(address, &OperatorIdentity::generate(), now(), timeout)?;
-    Ok(session.machine().clone())
+    // A machine of 0.1.0 sends no code.
+    let state_code = session.envelope().map_or(session.machine().state_code, |_| StateCode::Locked);
+    Ok(MachineDescription { state_code, ..session.machine().clone() })
+}
+
+/// Opens the envelope of a disk with a file of recovery keys.
+pub(super) fn open_envelope(envelope: &str, key_file: &Path) -> Result<DiskSecret, CommandFailure> {
+    let keys = files::read(key_file, MAX_KEY_FILE)?;
+    let secret = DiskSecret::unwrap_with(envelope, &keys);
+    Ok(secret.map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why })?)
 }
 
 /// Returns true if the machine at this address answers in maintenance mode.
@@ -56,6 +78,7 @@ pub(super) struct MaintainedMachine {
     pub(super) operator: OperatorIdentity,
     code: Option<Zeroizing<String>>,
     is_insecure: bool,
+    pub(super) recovery_key: Option<PathBuf>,
 }
 
 impl MaintainedMachine {
@@ -81,7 +104,13 @@ impl MaintainedMachine {
                 .map_err(|error| OsError::Failed { address, why: error.to_string() })?;
             code = Some(Zeroizing::new(normalize_code(&line)));
         }
-        Ok(Self { address, operator, code, is_insecure: options.insecure })
+        Ok(Self {
+            address,
+            operator,
+            code,
+            is_insecure: options.insecure,
+            recovery_key: options.recovery_key,
+        })
     }
 
     fn unreachable(&self, error: &io::Error) -> OsError {
@@ -103,11 +132,47 @@ impl MaintainedMachine {
     }
 
     pub(super) fn open(&self) -> Result<MaintenanceSession, OsError> {
+        self.open_as(Role::Worker)
+    }
+
+    /// Opens a session with a machine that is to get the secrets of this role. Whoever is root on a worker has its key.
+    pub(super) fn open_as(&self, role: Role) -> Result<MaintenanceSession, OsError> {
         let session = self.connect()?;
-        if self.has_code() || self.is_insecure || session.is_of(&self.operator) {
-            return Ok(session);
+        match session.provenance(&self.operator) {
+            _ if self.has_code() || self.is_insecure => Ok(session),
+            Some(Provenance::Machine { role: Role::Worker, .. }) if role != Role::Worker => {
+                Err(OsError::WasWorker(self.address))
+            }
+            Some(_) => Ok(session),
+            None => Err(OsError::Unproven(self.address)),
         }
-        Err(OsError::Unproven(self.address))
+    }
+
+    /// Tells the operator which node this is, and what it does. An address alone is easily mistyped.
+    pub(super) fn introduce(&self) -> Result<MachineDescription, OsError> {
+        let machine = self.open()?.machine().clone();
+        if !machine.name.is_empty() {
+            let kind = if machine.is_member { "the member" } else { "the machine" };
+            let MachineDescription { name, state, .. } = &machine;
+            print_notice(&sanitize(&format!(
+                "{} is {kind} {name}. State: {state}",
+                self.address.ip()
+            )));
+        }
+        Ok(machine)
+    }
+
+    /// Asks before a change of this machine. `question` gets the words that name it.
+    pub(super) fn confirm(
+        &self,
+        yes: bool,
+        reason: &str,
+        question: impl FnOnce(&str) -> String,
+    ) -> Result<(), CommandFailure> {
+        let (name, address) = (self.introduce()?.name, self.address.ip());
+        let named =
+            if name.is_empty() { address.to_string() } else { format!("{name} at {address}") };
+        Ok(confirm(yes, reason, &question(&named))?)
     }
 
     /// Makes a request in a new session, and returns the machine's words.
@@ -115,7 +180,7 @@ impl MaintainedMachine {
         &self,
         action: MaintenanceAction,
         transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
-    ) -> Result<String, OsError> {
+    ) -> Result<String, CommandFailure> {
         self.request_in(self.open()?, action, transfer)
     }
 
@@ -124,17 +189,25 @@ impl MaintainedMachine {
         session: MaintenanceSession,
         action: MaintenanceAction,
         transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
-    ) -> Result<String, OsError> {
+    ) -> Result<String, CommandFailure> {
         let (address, code) = (self.address, self.code.as_ref().map(|code| code.as_str()));
+        let envelope = session.open_envelope().zip(self.recovery_key.as_deref());
+        let disk = envelope.map(|(envelope, file)| open_envelope(envelope, file)).transpose()?;
+        let secrets =
+            CallerSecrets { code, passphrase: disk.as_ref().map(|disk| &*disk.passphrase) };
         let lines = |text: &str| text.lines().map(sanitize).collect::<Vec<_>>().join("\n");
-        match session.request(action, code, transfer).map_err(|error| self.unreachable(&error))? {
+        let reply = match session
+            .request(action, secrets, transfer)
+            .map_err(|error| self.unreachable(&error))?
+        {
             Reply::Done(text) => Ok(lines(&text)),
             Reply::Refused(why) => Err(OsError::Refused { address, why: sanitize(&why) }),
             Reply::Failed(why) => Err(OsError::Failed { address, why: lines(&why) }),
             Reply::Continue => {
                 Err(OsError::Failed { address, why: "its answer is invalid".to_owned() })
             }
-        }
+        };
+        Ok(reply?)
     }
 }
 

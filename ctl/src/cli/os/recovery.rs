@@ -6,22 +6,21 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use muster_os::maintenance::client::MaintenanceSession;
 use muster_os::maintenance::messages::MaintenanceAction;
-use muster_os::recovery::{DiskSecret, new_key};
+use muster_os::recovery::new_key;
 use muster_pki::operator::OperatorIdentity;
 use muster_types::text::sanitize;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::error::OsError;
-use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
+use super::machine::{
+    MachineAccessOptions, MachineOutcome, MaintainedMachine, open_envelope, parse_address,
+};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::RECOVERY_KEY;
 use crate::files;
 use crate::output::{Printer, Render};
-
-/// Bytes of a file with keys.
-const MAX_FILE: usize = 64 << 10;
 
 /// Adds encryption to a new `node.yaml`. Returns the file of its new recovery key.
 pub(crate) fn add_encryption(node_file: &mut Zeroizing<String>) -> Zeroizing<String> {
@@ -94,7 +93,7 @@ pub(crate) struct Unlock {
 
 impl Unlock {
     pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let options = MachineAccessOptions { code: self.code, insecure: false };
+        let options = MachineAccessOptions { code: self.code, ..MachineAccessOptions::default() };
         let machine = MaintainedMachine::of(self.address, options, OperatorIdentity::generate())?;
         let (session, passphrase) =
             identify(&machine, &self.recovery_key, self.disk_of.as_deref())?;
@@ -110,13 +109,11 @@ pub(super) fn identify(
     key_file: &Path,
     disk_of: Option<&str>,
 ) -> Result<(MaintenanceSession, String), CommandFailure> {
-    let (keys, address) = (files::read(key_file, MAX_FILE)?, machine.address);
-    let session = machine.connect()?;
+    let (session, address) = (machine.connect()?, machine.address);
     let envelope = session
         .envelope()
         .ok_or_else(|| OsError::NotLocked { address, state: sanitize(&session.machine().state) })?;
-    let secret = DiskSecret::unwrap_with(envelope, &keys)
-        .map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why })?;
+    let secret = open_envelope(envelope, key_file)?;
     // A console identifies the machine, which may still present the header of another disk.
     let is_expected = machine.has_code() && disk_of == Some(&secret.node);
     if !is_expected && !session.has_tpm_of(&secret) {

@@ -12,7 +12,6 @@ use muster_types::error::chain;
 
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
 use super::recovery::identify;
-use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandFailure, ExitCode, Incomplete};
 use crate::cli::parse;
 use crate::context::ClusterContext;
@@ -72,7 +71,7 @@ pub(crate) enum RepairCommand {
         #[arg(long)]
         snapshot: bool,
     },
-    /// Add an admin when all keys are lost: boot a medium on a majority of the control plane, one after the other
+    /// Add an admin when all keys are lost: boot the medium of `os image --rescue` on a majority of the control plane, one after the other
     #[command(
         after_help = "Examples:\n  musterctl os recover-admin 10.0.0.11 --code --public-key ecdsa-p256:A…"
     )]
@@ -85,9 +84,6 @@ pub(crate) enum RepairCommand {
         /// Name of the new admin, the same for every machine
         #[arg(long, value_name = "NAME", default_value = "recovered-admin", value_parser = parse::operator)]
         operator: String,
-        /// File with a recovery key, if its disk is encrypted
-        #[arg(long, value_name = "FILE", value_parser = parse::path)]
-        recovery_key: Option<PathBuf>,
         /// The node whose disk you expect, if the machine cannot prove its TPM
         #[arg(long, value_name = "NODE", requires_all = ["code", "recovery_key"])]
         disk_of: Option<String>,
@@ -101,37 +97,40 @@ impl RepairCommand {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let (mut target, mut saved) = (None, None);
-        let (TargetMachine { address, access }, action) = match self {
+        let reach =
+            |TargetMachine { address, access }| MaintainedMachine::new(address, access, context);
+        let (machine, action) = match self {
             Self::Unblock { machine, yes } => {
-                let question = "Start it, although other nodes may have gone on without it?";
-                confirm(yes, "its data may conflict with that of other nodes", question)?;
+                let machine = reach(machine)?;
+                machine.confirm(yes, "its data may conflict with that of other nodes", |name| {
+                    format!("Start {name}, although other nodes may have gone on without it?")
+                })?;
                 (machine, MaintenanceAction::Unblock)
             }
             Self::Backup { machine, file, snapshot } => {
                 target = Some(PendingUserFile::create(&file)?);
                 saved = Some((file, snapshot));
-                (machine, MaintenanceAction::Backup { snapshot })
+                (reach(machine)?, MaintenanceAction::Backup { snapshot })
             }
-            Self::Logs { machine, previous } => (machine, MaintenanceAction::Logs { previous }),
-            Self::Reboot(machine) => (machine, MaintenanceAction::Reboot),
+            Self::Logs { machine, previous } => {
+                (reach(machine)?, MaintenanceAction::Logs { previous })
+            }
+            Self::Reboot(machine) => {
+                let machine = reach(machine)?;
+                machine.introduce()?;
+                (machine, MaintenanceAction::Reboot)
+            }
             Self::Wipe { machine, yes } => {
-                let question = format!(
-                    "Erase the keys, etcd's data and snapshots, and the volumes of {}?",
-                    machine.address.ip()
-                );
-                confirm(yes, "its keys, data and snapshots are erased", &question)?;
+                let machine = reach(machine)?;
+                machine.confirm(yes, "its keys, data and snapshots are erased", |name| {
+                    format!("Erase the keys, etcd's data and snapshots, and the volumes of {name}?")
+                })?;
                 (machine, MaintenanceAction::Wipe)
             }
-            Self::RecoverAdmin {
-                machine,
-                public_key: key,
-                operator: name,
-                recovery_key,
-                disk_of,
-            } => {
-                let machine = MaintainedMachine::new(machine.address, machine.access, context)?;
-                let (session, passphrase) = match recovery_key {
-                    Some(file) => identify(&machine, &file, disk_of.as_deref())
+            Self::RecoverAdmin { machine, public_key: key, operator: name, disk_of } => {
+                let machine = reach(machine)?;
+                let (session, passphrase) = match &machine.recovery_key {
+                    Some(file) => identify(&machine, file, disk_of.as_deref())
                         .map(|(session, found)| (session, Some(found)))?,
                     None => (machine.open()?, None),
                 };
@@ -143,8 +142,7 @@ impl RepairCommand {
         let is_log = matches!(action, MaintenanceAction::Logs { .. });
         let transfer =
             |from: &mut dyn Transfer| target.iter().try_for_each(|file| download(from, file));
-        let outcome =
-            MaintainedMachine::new(address, access, context)?.request(action, transfer)?;
+        let outcome = machine.request(action, transfer)?;
         target.map(PendingUserFile::commit).transpose()?;
         if let Some((file, is_snapshot)) = saved {
             check_backup(&file, is_snapshot)?;
@@ -152,7 +150,7 @@ impl RepairCommand {
         if is_log {
             return Ok(out.raw(format!("{outcome}\n").as_bytes())?);
         }
-        Ok(out.show(&MachineOutcome { address: address.ip(), outcome })?)
+        Ok(out.show(&MachineOutcome { address: machine.address.ip(), outcome })?)
     }
 }
 

@@ -82,8 +82,9 @@ impl NodeCalls {
     ) -> Result<Option<wire::NodeFileSettings>, Status> {
         // There the file may have been replaced since the start, and a platform may add its network.
         let own = if muster_os::paths::is_muster_os() {
-            let read =
-                || MachineDefinition::new(MachineDefinition::read()?.node_file).config().ok();
+            let read = || {
+                MachineDefinition::new(MachineDefinition::stored().ok()?.node_file).config().ok()
+            };
             blocking(read).await?.map(|config| config.host)
         } else {
             Some(self.status.own_host.clone())

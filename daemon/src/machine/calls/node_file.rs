@@ -31,7 +31,7 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
     // First: it goes only after the file is stored.
     let is_pending =
         std::fs::read_to_string(pending_node_file()).is_ok_and(|text| text == request.text);
-    let stored = MachineDefinition::read().ok_or("cannot read node.yaml")?;
+    let stored = MachineDefinition::stored()?;
     let wanted = MachineDefinition { node_file: request.text, ..stored.clone() };
     let (before, after) = (stored.config()?, wanted.config()?);
     check_change(&before, &after)?;

@@ -36,6 +36,7 @@ fn view() {
         token_ids: vec!["abcdefghij".to_owned()],
         releases: vec![vec![4; 32]],
         image_archives: Vec::new(),
+        admins: Vec::new(),
         is_delta: true,
         departed: vec![vec![3; 32]],
     };

@@ -26,6 +26,7 @@ use tracing::{debug, error, info};
 use crate::api::hello::HelloService;
 use crate::audit::events;
 use crate::config::host::HostSettings;
+use crate::config::maintenance;
 use crate::config::settings::SettingsController;
 use crate::config::source::{CurrentConfig, WorkerConfigSource};
 use crate::config::worker_file::WorkerFile;
@@ -311,17 +312,16 @@ impl MemberRuntime {
                 path: self.prepared.config_file.clone(),
                 token: self.prepared.token.id.clone(),
             }),
-            host: HostSettings::new(
-                self.prepared.identity.node_id(),
-                WorkerConfigSource {
-                    endpoint: self.endpoint.clone(),
-                    trust: self.trust_store.trust(),
-                    status: self.status.reader(),
-                    current: member_tasks.config.clone(),
-                },
-            ),
+            host: HostSettings::new(WorkerConfigSource {
+                endpoint: self.endpoint.clone(),
+                trust: self.trust_store.trust(),
+                status: self.status.reader(),
+                current: member_tasks.config.clone(),
+            }),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
+        let node = Arc::clone(&self.node_calls.status);
+        member_tasks.tasks.spawn("maintenance", maintenance::run(node, member_tasks.stop.clone()));
     }
 
     /// Starts the tasks that serve metrics and send logs. Neither can stop the node.

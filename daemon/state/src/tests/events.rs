@@ -9,7 +9,7 @@ fn record(node: u8, event: ObservedEvent, nonce: usize) -> Command {
 }
 
 /// Each kind of event, for the tests of encodings.
-pub(crate) fn samples() -> [(&'static str, Command); 7] {
+pub(crate) fn samples() -> [(&'static str, Command); 8] {
     let text = str::to_owned;
     [
         ("event-node-down", ObservedEvent::NodeDown),
@@ -22,6 +22,7 @@ pub(crate) fn samples() -> [(&'static str, Command); 7] {
             ObservedEvent::UnitExited { unit: text("etcd"), reason: text("killed") },
         ),
         ("event-config-drift", ObservedEvent::ConfigDrift { path: text("/etc/motd") }),
+        ("event-maintenance", ObservedEvent::Maintenance { request: text("logs") }),
     ]
     .map(|(name, event)| (name, record(1, event, 7)))
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PORT;
 use crate::run::read_text;
+use crate::status::StateCode;
 
 const QUESTION: &[u8] = b"muster-os discover 1";
 
@@ -35,6 +36,7 @@ pub struct Announcement {
     /// The port of `musterd`; 0 unless that has been started.
     pub port: u16,
     pub is_in_maintenance: bool,
+    pub state_code: StateCode,
 }
 
 /// Answers the next question.

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hardware::{Disk, Link};
+use crate::status::StateCode;
 
 /// Bytes of a message: `node.yaml` with JSON's escapes, or the end of a journal.
 const MAX_MESSAGE: usize = 2 << 20;
@@ -24,8 +25,18 @@ pub struct MachineDescription {
     pub is_live: bool,
     /// What it waits for.
     pub state: String,
+    pub state_code: StateCode,
+    /// It has joined a cluster.
+    pub is_member: bool,
     pub disks: Vec<Disk>,
     pub interfaces: Vec<Link>,
+}
+
+impl MachineDescription {
+    /// Returns what [`crate::hardware::machine_ids`] returns on that machine.
+    pub fn hardware_ids(&self) -> Vec<String> {
+        self.uuid.iter().chain(self.interfaces.iter().map(|link| &link.mac)).cloned().collect()
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,12 +49,16 @@ pub(super) struct Hello {
     pub(super) envelope: Option<String>,
     /// With it, a signature by the machine's TPM.
     pub(super) tpm_proof: Option<Vec<u8>>,
+    /// The envelope of an encrypted disk that is open.
+    pub(super) open_envelope: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Request {
     pub(super) code_proof: Option<Vec<u8>>,
+    /// Of the passphrase in the open envelope.
+    pub(super) passphrase_proof: Option<Vec<u8>>,
     pub(super) action: MaintenanceAction,
 }
 
@@ -53,6 +68,7 @@ pub enum MaintenanceAction {
     /// Take this `node.yaml`.
     Apply {
         node_file: String,
+        /// The key of this machine alone.
         image_key: String,
         /// Names and sizes of the files of an image to install. Their bytes follow after [`Reply::Continue`].
         image: Vec<(String, u64)>,

@@ -2,6 +2,7 @@
 
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use muster_pki::operator::OperatorIdentity;
+use muster_types::Role;
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -68,8 +69,33 @@ pub fn normalize_code(typed: &str) -> String {
     letters.chunks(4).map(String::from_iter).collect::<Vec<_>>().join("-")
 }
 
+/// The beginnings of the keys of one machine. The key of an image has none.
+const OF_CONTROL_PLANE: &str = "control-plane:";
+const OF_WORKER: &str = "worker:";
+
+fn derive(secret: &str, label: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    HEXLOWER.encode(hmac::sign(&key, label.as_bytes()).as_ref())
+}
+
 /// Returns the secret that an operator's images have. It does not reveal the operator's key.
 pub fn image_key(operator: &OperatorIdentity) -> String {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, operator.to_pem().as_bytes());
-    HEXLOWER.encode(hmac::sign(&key, b"muster-os image 1").as_ref())
+    derive(&operator.to_pem(), "muster-os image 1")
+}
+
+/// Returns the key of the machine with this hardware id and role. Each step loses something: an image's key gives that of
+/// any machine, the key of a control-plane machine gives its key as a worker, and that gives no other.
+pub fn machine_key(key: &str, hardware_id: &str, role: Role) -> String {
+    if key.starts_with(OF_WORKER) {
+        return key.to_owned();
+    }
+    let own = if key.starts_with(OF_CONTROL_PLANE) {
+        key.to_owned()
+    } else {
+        OF_CONTROL_PLANE.to_owned() + &derive(key, &format!("muster-os machine 1 {hardware_id}"))
+    };
+    match role {
+        Role::ControlPlane => own,
+        Role::Worker => OF_WORKER.to_owned() + &derive(&own, "muster-os worker 1"),
+    }
 }

@@ -6,15 +6,17 @@ use std::time::{Duration, SystemTime};
 use muster_pki::identity::IdentityKey;
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::maintenance_server_config;
+use muster_types::Role;
 use proptest::prelude::*;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ECDSA, EcdsaKeyPair, KeyPair as _};
 
-use super::client::MaintenanceSession;
+use super::access::{Caller, DiskAccess, MachineAccess, OpenDisk};
+use super::client::{CallerSecrets, MaintenanceSession, Provenance};
 use super::discovery::{Announcement, answer, search};
 use super::messages::{MachineDescription, MaintenanceAction, Reply, Request, Transfer, receive};
-use super::proof::{image_key, new_code, normalize_code};
-use super::server::{DiskAccess, MachineAccess, serve};
+use super::proof::{image_key, machine_key, new_code, normalize_code};
+use super::server::serve;
 use crate::recovery::DiskSecret;
 
 const CODE: &str = "ABCD-EFGH-IJKL-MNOP";
@@ -23,28 +25,51 @@ fn now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_hours(500_000)
 }
 
-/// Serves one session of a machine from the image of `owner`. The thread returns whether it has acted.
-fn machine(owner: &OperatorIdentity) -> (SocketAddr, JoinHandle<bool>) {
-    machine_with(owner, DiskAccess::Plain)
+fn access_of(owner: &OperatorIdentity) -> MachineAccess {
+    MachineAccess {
+        is_in_maintenance: true,
+        code: CODE.to_owned(),
+        image_key: Some(image_key(owner)),
+        operators: vec![owner.public_key()],
+        has_stale_operators: false,
+        rescue_key: None,
+        disk: DiskAccess::Plain,
+    }
 }
 
-fn machine_with(owner: &OperatorIdentity, disk: DiskAccess) -> (SocketAddr, JoinHandle<bool>) {
+/// Serves one session of a machine from the image of `owner`. The thread returns whether it has acted.
+fn machine(owner: &Arc<OperatorIdentity>) -> (SocketAddr, JoinHandle<bool>) {
+    let owner = Arc::clone(owner);
+    machine_with("uuid", move || access_of(&owner))
+}
+
+fn machine_with(
+    uuid: &str,
+    access: impl Fn() -> MachineAccess + Send + 'static,
+) -> (SocketAddr, JoinHandle<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (image_key, operators) = (Some(image_key(owner)), vec![owner.public_key()]);
-    let access = MachineAccess { code: CODE.to_owned(), image_key, operators, disk };
     let address = listener.local_addr().unwrap();
+    let description =
+        MachineDescription { uuid: Some(uuid.to_owned()), ..MachineDescription::default() };
     let thread = spawn(move || {
         let tls = Arc::new(maintenance_server_config(IdentityKey::generate().self_signed(now())));
         let mut has_acted = false;
-        let act = |_, _: &mut dyn Transfer| {
+        let act = |_, _, _: &mut dyn Transfer| {
             has_acted = true;
             Ok("done".to_owned())
         };
-        serve((listener.accept().unwrap().0, tls), (MachineDescription::default(), &access), act)
-            .ok();
+        serve((listener.accept().unwrap().0, tls), description, access, act).ok();
         has_acted
     });
     (address, thread)
+}
+
+fn operator() -> Arc<OperatorIdentity> {
+    Arc::new(OperatorIdentity::generate())
+}
+
+fn with_code(code: Option<&str>) -> CallerSecrets<'_> {
+    CallerSecrets { code, passphrase: None }
 }
 
 fn open(address: SocketAddr, operator: &OperatorIdentity) -> MaintenanceSession {
@@ -53,7 +78,7 @@ fn open(address: SocketAddr, operator: &OperatorIdentity) -> MaintenanceSession 
 
 #[test]
 fn a_machine_obeys_the_key_of_its_image_or_its_code_and_nobody_else() {
-    let (owner, stranger) = (OperatorIdentity::generate(), OperatorIdentity::generate());
+    let (owner, stranger) = (operator(), operator());
     let wrong = new_code();
     for (caller, code, is_admitted) in [
         (&owner, None, true),
@@ -62,8 +87,9 @@ fn a_machine_obeys_the_key_of_its_image_or_its_code_and_nobody_else() {
         (&stranger, Some(&*wrong), false),
     ] {
         let (address, thread) = machine(&owner);
-        let reply =
-            open(address, caller).request(MaintenanceAction::Wipe, code, |_| Ok(())).unwrap();
+        let reply = open(address, caller)
+            .request(MaintenanceAction::Wipe, with_code(code), |_| Ok(()))
+            .unwrap();
         assert_eq!(matches!(reply, Reply::Refused(_)), !is_admitted, "{reply:?}");
         assert_eq!(thread.join().unwrap(), is_admitted);
     }
@@ -71,13 +97,13 @@ fn a_machine_obeys_the_key_of_its_image_or_its_code_and_nobody_else() {
 
 #[test]
 fn a_backup_needs_the_key_and_the_code() {
-    let (owner, stranger) = (OperatorIdentity::generate(), OperatorIdentity::generate());
+    let (owner, stranger) = (operator(), operator());
     for (caller, code, is_admitted) in
         [(&owner, Some(CODE), true), (&owner, None, false), (&stranger, Some(CODE), false)]
     {
         let (address, thread) = machine(&owner);
         open(address, caller)
-            .request(MaintenanceAction::Backup { snapshot: false }, code, |_| Ok(()))
+            .request(MaintenanceAction::Backup { snapshot: false }, with_code(code), |_| Ok(()))
             .unwrap();
         assert_eq!(thread.join().unwrap(), is_admitted);
     }
@@ -85,61 +111,150 @@ fn a_backup_needs_the_key_and_the_code() {
 
 #[test]
 fn a_machine_proves_its_image_and_its_code_before_it_is_told_anything() {
-    let (owner, stranger) = (OperatorIdentity::generate(), OperatorIdentity::generate());
+    let (owner, stranger) = (operator(), operator());
     let session = open(machine(&owner).0, &owner);
-    assert!(session.is_of(&owner) && session.shows(&normalize_code("abcd efgh 1jkl mn0p")));
+    assert!(
+        session.provenance(&owner) == Some(Provenance::Image)
+            && session.shows(&normalize_code("abcd efgh 1jkl mn0p"))
+    );
     let impostor = open(machine(&stranger).0, &owner);
-    assert!(!impostor.is_of(&owner) && !impostor.shows(&new_code()));
+    assert!(impostor.provenance(&owner).is_none() && !impostor.shows(&new_code()));
 }
 
-/// Returns a locked disk, and the secret in the envelope that its TPM would have made.
-fn locked() -> (DiskAccess, DiskSecret) {
-    let random = SystemRandom::new();
-    let key = EcdsaKeyPair::generate_pkcs8(&ECDSA, &random).unwrap();
-    let key = EcdsaKeyPair::from_pkcs8(&ECDSA, key.as_ref(), &random).unwrap();
+#[test]
+fn the_key_of_one_machine_proves_no_other_machine_and_no_higher_role() {
+    use Role::{ControlPlane, Worker};
+    let owner = operator();
+    let proven = |claimed: &str, key: String| {
+        let of_owner = Arc::clone(&owner);
+        let access = move || MachineAccess { image_key: Some(key.clone()), ..access_of(&of_owner) };
+        open(machine_with(claimed, access).0, &owner).provenance(&owner)
+    };
+    let machine = |role| Some(Provenance::Machine { id: "a".to_owned(), role });
+    let [voter, worker] =
+        [ControlPlane, Worker].map(|role| machine_key(&image_key(&owner), "a", role));
+    assert_eq!(proven("a", voter.clone()), machine(ControlPlane));
+    assert_eq!(proven("a", machine_key(&voter, "a", Worker)), machine(Worker));
+    assert_eq!(proven("a", machine_key(&worker, "a", ControlPlane)), machine(Worker));
+    for key in [voter, worker] {
+        assert_eq!(proven("b", machine_key(&key, "b", ControlPlane)), None);
+    }
+}
+
+/// Returns a locked machine, and the secret in the envelope that its TPM would have made.
+fn locked(owner: &Arc<OperatorIdentity>) -> (SocketAddr, DiskSecret) {
+    let key = EcdsaKeyPair::generate_pkcs8(&ECDSA, &SystemRandom::new()).unwrap();
+    let key =
+        Arc::new(EcdsaKeyPair::from_pkcs8(&ECDSA, key.as_ref(), &SystemRandom::new()).unwrap());
     let secret = DiskSecret {
         passphrase: String::new(),
         machine_key: key.public_key().as_ref().to_vec(),
         node: String::new(),
     };
-    let sign =
-        Box::new(move |message: &[u8]| Some(key.sign(&random, message).ok()?.as_ref().to_vec()));
-    (DiskAccess::Locked { envelope: "envelope".to_owned(), sign }, secret)
+    let owner = Arc::clone(owner);
+    let access = move || {
+        let key = Arc::clone(&key);
+        let sign = Box::new(move |message: &[u8]| {
+            Some(key.sign(&SystemRandom::new(), message).ok()?.as_ref().to_vec())
+        });
+        MachineAccess {
+            disk: DiskAccess::Locked { envelope: "envelope".to_owned(), sign },
+            ..access_of(&owner)
+        }
+    };
+    (machine_with("uuid", access).0, secret)
 }
 
 #[test]
 fn a_locked_machine_proves_only_its_own_tpm() {
-    let (owner, (disk, own)) = (OperatorIdentity::generate(), locked());
-    let session = open(machine_with(&owner, disk).0, &owner);
+    let owner = operator();
+    let (address, own) = locked(&owner);
+    let session = open(address, &owner);
     assert_eq!(session.envelope(), Some("envelope"));
-    assert!(session.has_tpm_of(&own) && !session.has_tpm_of(&locked().1));
+    assert!(session.has_tpm_of(&own) && !session.has_tpm_of(&locked(&owner).1));
     assert!(!open(machine(&owner).0, &owner).has_tpm_of(&own));
 }
 
-#[test]
-fn the_console_of_an_encrypted_machine_changes_no_setting_and_anybody_may_bring_its_passphrase() {
-    use MaintenanceAction::{Apply, Unblock, Unlock, Wipe};
-    let (owner, stranger) = (OperatorIdentity::generate(), OperatorIdentity::generate());
-    let apply = || Apply {
+fn apply() -> MaintenanceAction {
+    MaintenanceAction::Apply {
         node_file: String::new(),
         image_key: String::new(),
         image: Vec::new(),
         refuses_removals: false,
+    }
+}
+
+#[test]
+fn the_passphrase_of_an_open_disk_admits_a_caller_without_a_key() {
+    for (passphrase, is_admitted) in [("right", true), ("wrong", false)] {
+        let (address, thread) = machine_with("uuid", || {
+            let open = OpenDisk { envelope: "envelope".to_owned(), passphrase: "right".to_owned() };
+            MachineAccess { disk: DiskAccess::Open(Some(open)), ..access_of(&operator()) }
+        });
+        let session = open(address, &operator());
+        assert_eq!((session.open_envelope(), session.envelope()), (Some("envelope"), None));
+        session
+            .request(
+                apply(),
+                CallerSecrets { code: None, passphrase: Some(passphrase) },
+                |_| Ok(()),
+            )
+            .unwrap();
+        assert_eq!(thread.join().unwrap(), is_admitted);
+    }
+}
+
+#[test]
+fn a_mode_that_ends_after_the_greeting_admits_nobody() {
+    let (owner, is_first) = (operator(), std::cell::Cell::new(true));
+    let of_owner = Arc::clone(&owner);
+    let access =
+        move || MachineAccess { is_in_maintenance: is_first.take(), ..access_of(&of_owner) };
+    let (address, thread) = machine_with("uuid", access);
+    open(address, &owner)
+        .request(MaintenanceAction::Wipe, with_code(Some(CODE)), |_| Ok(()))
+        .unwrap();
+    assert!(!thread.join().unwrap());
+}
+
+#[test]
+fn each_action_needs_its_proofs() {
+    use MaintenanceAction::{RecoverAdmin, Unblock, Unlock, Wipe};
+    let (owner, new) = (operator(), operator().public_key());
+    let plain = || access_of(&owner);
+    let open = || MachineAccess { disk: DiskAccess::Open(None), ..plain() };
+    let worker = || MachineAccess { has_stale_operators: true, ..open() };
+    let locked = || MachineAccess {
+        disk: DiskAccess::Locked { envelope: String::new(), sign: Box::new(|_| None) },
+        ..plain()
     };
+    let rescue = |key| MachineAccess { rescue_key: Some(key), operators: Vec::new(), ..plain() };
     let unlock = || Unlock { passphrase: String::new() };
-    for (disk, action, caller, code, is_admitted) in [
-        (DiskAccess::Open, apply(), &stranger, Some(CODE), false),
-        (DiskAccess::Open, Unblock, &stranger, Some(CODE), false),
-        (DiskAccess::Open, unlock(), &stranger, None, false),
-        (DiskAccess::Open, Wipe, &stranger, Some(CODE), true),
-        (DiskAccess::Open, apply(), &owner, None, true),
-        (DiskAccess::Plain, apply(), &stranger, Some(CODE), true),
-        (locked().0, unlock(), &stranger, None, true),
-        (locked().0, Wipe, &stranger, None, false),
+    let recover = || RecoverAdmin { key: new, name: String::new(), passphrase: None };
+    // For a stranger, the code, the key, and both.
+    for (access, action, expected) in [
+        (plain(), apply(), [false, true, true, true]),
+        (open(), apply(), [false, false, true, true]),
+        (open(), Unblock, [false, false, true, true]),
+        (open(), unlock(), [false, false, true, true]),
+        (open(), Wipe, [false, true, true, true]),
+        (worker(), apply(), [false, false, false, true]),
+        (worker(), Wipe, [false, true, false, true]),
+        (locked(), unlock(), [true; 4]),
+        (locked(), Wipe, [false, true, true, true]),
+        (plain(), recover(), [false; 4]),
+        (rescue(owner.public_key()), recover(), [false; 4]),
+        (rescue(new), recover(), [false, true, false, true]),
     ] {
-        let (name, (address, thread)) = (format!("{action:?}"), machine_with(&owner, disk));
-        open(address, caller).request(action, code, |_| Ok(())).unwrap();
-        assert_eq!(thread.join().unwrap(), is_admitted, "{name}");
+        let admitted = [(false, false), (true, false), (false, true), (true, true)].map(
+            |(has_code, has_key)| {
+                let (address, key) = ([127, 0, 0, 1].into(), has_key.then(|| owner.public_key()));
+                access
+                    .refusal(&action, Caller { address, key, has_code, has_recovery_key: false })
+                    .is_none()
+            },
+        );
+        assert_eq!(admitted, expected, "{action:?}");
     }
 }
 

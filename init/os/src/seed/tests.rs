@@ -72,11 +72,23 @@ fn interfaces_that_a_thief_has_written_reach_no_file() {
 }
 
 #[test]
+fn an_update_keeps_the_fields_of_a_newer_version_and_writes_nothing_that_it_could_not_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("seed");
+    assert!(Seed::update(&path, |seed| seed.must_erase = true).is_err() && !path.exists());
+    let newer: Seed = serde_json::from_str(r#"{"later": [1]}"#).unwrap();
+    newer.write(&path).unwrap();
+    Seed::update(&path, |seed| seed.hand_overs = Some(1)).unwrap();
+    let stored = serde_json::json!(Seed::read(&path).unwrap());
+    assert_eq!((&stored["later"][0], &stored["handOvers"]), (&1.into(), &1.into()));
+}
+
+#[test]
 fn a_written_seed_leaves_nothing_of_the_one_before() {
     let (file, plain) = (tempfile::NamedTempFile::new().unwrap(), Seed::default());
     for seed in [seed(), seed(), plain.clone()] {
         seed.write(file.path()).unwrap();
-        assert_eq!(Seed::read(file.path()), seed);
+        assert_eq!(Seed::read(file.path()), Ok(seed));
     }
     assert!(std::fs::read(file.path()).unwrap() == plain.encode().unwrap());
 }

@@ -6,17 +6,17 @@ use std::path::Path;
 
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
-use muster_os::paths::{CONFIG, LIVE};
+use muster_os::paths::CONFIG;
 use muster_os::run::{mount, names_in, read_text, run, settle, write_file};
 use muster_os::seed::Seed;
-use muster_os::stored::{MachineDefinition, admins, token_id};
+use muster_os::stored::{MachineDefinition, token_id};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{encryption, entries, extensions, guard, host, platform, tpm};
 
 use crate::console::{log, show};
 use crate::machine::{
-    CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, is_unconfigured, now, power, run_file, store,
-    store_user_data,
+    CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, is_unconfigured, now, power, read_seed, run_file,
+    store, store_user_data,
 };
 
 /// File in the run directory that stops `muster-trial.timer`.
@@ -57,7 +57,7 @@ pub(crate) fn prepare() -> Result<(), String> {
         write_file(run_file(file), why, PRIVATE_MODE)?;
     }
     keep_journal();
-    let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
+    let config = MachineDefinition::stored().and_then(|stored| stored.config()).ok();
     let host = config.map_or_else(|| disk_seed().host_while_locked(), |config| config.host);
     extensions::prepare(&host);
     host::write_network(&host).map(drop)
@@ -94,14 +94,10 @@ fn open_disk() -> Result<SystemDisk, String> {
     system.mount_state()?;
     // `musterd` has left this order: daemon/src/membership/node_reset.rs.
     if let Ok(order) = fs::read_to_string(Path::new(DEFAULT_STATE_DIR).join("reset")) {
-        let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
+        let config = MachineDefinition::stored().and_then(|stored| stored.config()).ok();
         system.update_seed(|seed| {
             (seed.must_erase, seed.former_token) = (true, config.as_ref().map(token_id));
         })?;
-        // The latest that a worker knows of.
-        if let Some(config) = config.filter(|_| system.seed().has_stale_operators) {
-            system.update_seed(|seed| seed.operators = admins(&config))?;
-        }
         run("umount", &[CONFIG, "/var"])?;
         erase(&system)?;
         if order.starts_with("poweroff") {
@@ -121,7 +117,7 @@ fn erase(system: &SystemDisk) -> Result<(), String> {
 
 /// Gives a machine without `node.yaml` that of its seed or of a volume.
 fn take_config(system: Option<&SystemDisk>) -> Result<(), String> {
-    let seed = system.map_or_else(|| Seed::read(&Path::new(LIVE).join("seed")), SystemDisk::seed);
+    let seed = read_seed(system)?;
     let is_wanted = is_unconfigured(&seed);
     let user_data = platform::prepare(&seed, is_wanted && seed.node_file.is_none())?;
     if let Some(text) = seed.node_file.filter(|_| is_wanted) {

@@ -7,15 +7,21 @@ use std::time::{Duration, SystemTime};
 use muster_config::NodeConfig;
 use muster_os::hardware::{self, Disk};
 use muster_os::image::is_signed;
-use muster_os::install::{self, is_installed};
+use muster_os::install::is_installed;
 use muster_os::maintenance::proof::new_code;
 use muster_os::paths::{LIVE, RUN};
 use muster_os::run::{read_text, run};
 use muster_os::seed::Seed;
-use muster_os::stored::{self, MachineDefinition};
+use muster_os::status::Status;
+use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{encryption, guard, host};
-use muster_types::{NodeName, OperatorKey};
+use muster_os::{admins, encryption, guard, host};
+use muster_types::NodeName;
+
+use crate::step::Phase;
+
+/// Pause of the agent's loops.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// File in [`RUN`] with the reason why the state is unusable.
 pub(crate) const STORAGE_PROBLEM: &str = "storage-problem";
@@ -66,11 +72,32 @@ pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
     host::foresee_problems(&wanted).into_values().next().map_or(Ok(()), Err)
 }
 
+/// Returns the seed of the system disk, or of the medium.
+pub(crate) fn read_seed(system: Option<&SystemDisk>) -> Result<Seed, String> {
+    system.map_or_else(|| Seed::read(&Path::new(LIVE).join("seed")), SystemDisk::read_seed)
+}
+
+fn update_seed(system: Option<&SystemDisk>, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
+    match system {
+        Some(system) => system.update_seed(change),
+        None => Seed::update(&Path::new(LIVE).join("seed"), change),
+    }
+}
+
+/// Admits the admins of a new machine's `node.yaml`. It precedes all checks of the file, so that they can correct it.
+fn admit_admins(system: Option<&SystemDisk>, node_file: &str) -> Result<(), String> {
+    if is_member() {
+        return Ok(());
+    }
+    update_seed(system, |seed| seed.take_admins_of_file(admins::named_in(node_file)))
+}
+
 /// Stores a configuration, with the encryption that it asks for, or refuses that.
 pub(crate) fn store(
     system: Option<&SystemDisk>,
     definition: &MachineDefinition,
 ) -> Result<(), String> {
+    admit_admins(system, &definition.node_file)?;
     let keys = definition.config()?.install.recovery_keys;
     encryption::check(&keys)?;
     if let Some(system) = system.filter(|_| !keys.is_empty() && !encryption::is_active()) {
@@ -82,11 +109,12 @@ pub(crate) fn store(
 /// Returns true if the machine takes a configuration that no operator has sent. An encrypted one never does: a thief
 /// could damage its `node.yaml`, and offer one with their own recovery key.
 pub(crate) fn is_unconfigured(seed: &Seed) -> bool {
-    MachineDefinition::read().is_none() && !seed.was_erased && !encryption::is_active()
+    MachineDefinition::read() == Ok(None) && !seed.was_erased && !encryption::is_active()
 }
 
 /// Stores a platform's user data only if the machine can become it, so that a correction is still read.
 pub(crate) fn store_user_data(system: Option<&SystemDisk>, text: String) -> Result<(), String> {
+    admit_admins(system, &text)?;
     let definition = MachineDefinition::new(text);
     let mut config = definition.config()?;
     if config.host.extensions.is_some() {
@@ -97,17 +125,6 @@ pub(crate) fn store_user_data(system: Option<&SystemDisk>, text: String) -> Resu
     store(system, &definition)
 }
 
-/// Makes the firmware start the node on a disk, and returns the next phase.
-pub(crate) fn hand_over(path: &str) -> Phase {
-    let disk = hardware::disks().into_iter().find(|disk| disk.path == path);
-    match disk.ok_or_else(|| "it is gone".to_owned()).and_then(|disk| install::boot_next(&disk)) {
-        Ok(()) => Phase::MustReboot(format!("starts the node on {path}")),
-        Err(why) => {
-            Phase::Failed(format!("has a node on {path}; remove the medium and reboot ({why})"))
-        }
-    }
-}
-
 /// What the console and the network are told.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Report {
@@ -115,7 +132,7 @@ pub(crate) struct Report {
     pub(crate) cluster: String,
     /// Of `musterd`, once it is started.
     pub(crate) port: u16,
-    pub(crate) state: String,
+    pub(crate) status: Status,
     pub(crate) is_in_maintenance: bool,
 }
 
@@ -127,22 +144,8 @@ pub(crate) struct Progress {
     pub(crate) is_attended: bool,
     /// An operator has sent the configuration, so it may replace an installed node.
     pub(crate) is_adopted: bool,
-    /// The time of this run since which the node is a member and not ready.
-    pub(crate) unready_since: Option<Duration>,
     /// The directory with an image that the operator has sent.
     pub(crate) upload: Option<PathBuf>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Phase {
-    #[default]
-    Preparing,
-    /// Only another configuration can help.
-    Failed(String),
-    Started,
-    /// The machine is to go down, for this reason.
-    MustReboot(String),
-    Rebooting(String),
 }
 
 pub(crate) struct Machine {
@@ -175,25 +178,16 @@ impl Machine {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns an empty seed if it cannot be read, which admits no key.
     pub(crate) fn seed(&self) -> Seed {
-        self.system
-            .as_ref()
-            .map_or_else(|| Seed::read(&Path::new(LIVE).join("seed")), SystemDisk::seed)
+        self.read_seed().unwrap_or_default()
+    }
+
+    pub(crate) fn read_seed(&self) -> Result<Seed, String> {
+        read_seed(self.system.as_ref())
     }
 
     pub(crate) fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
-        if let Some(system) = &self.system {
-            return system.update_seed(change);
-        }
-        let mut seed = self.seed();
-        change(&mut seed);
-        seed.write(&Path::new(LIVE).join("seed"))
-    }
-
-    /// Returns the keys that are admitted. A medium that was left in a node may have one that has since been removed.
-    pub(crate) fn operators(&self) -> Vec<OperatorKey> {
-        let seed = self.seed();
-        let is_doubtful = seed.has_stale_operators || is_live() && installed_disk().is_some();
-        if is_doubtful { Vec::new() } else { seed.operators }
+        update_seed(self.system.as_ref(), change)
     }
 }

@@ -3,20 +3,24 @@
 
 mod agent;
 mod boot;
+mod boot_entries;
 mod console;
+mod effects;
+mod facts;
 mod listeners;
 mod machine;
 mod recovery;
 mod requests;
+mod step;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use muster_boot::OTHER_IMAGE;
 use muster_config::DEFAULT_STATE_DIR;
-use muster_files::PRIVATE_MODE;
-use muster_os::paths::{STATUS, is_muster_os};
-use muster_os::run::{read_text, write_file};
+use muster_os::paths::is_muster_os;
+use muster_os::run::read_text;
+use muster_os::status::{StateCode, Status};
 use muster_os::stored::MachineDefinition;
 use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, host};
@@ -66,7 +70,7 @@ fn on_stopped() -> Result<(), String> {
     if status == OTHER_IMAGE.to_string() {
         // If the entries cannot be written, a reboot would only lead here again.
         guard::synchronize(SystemDisk::find()?.booted, guard::wanted_arguments(), false)?;
-        write_file(STATUS, "reboots into its other image", PRIVATE_MODE)?;
+        Status::new(StateCode::Rebooting, "reboots into its other image").publish()?;
         return power("reboot");
     }
     let log = read_text(Path::new(DEFAULT_STATE_DIR).join("log/musterd.log"));
@@ -77,9 +81,9 @@ fn on_stopped() -> Result<(), String> {
     let text = last.join(" ");
     let reason =
         text.rsplit_once("musterd: ").map_or("see `musterctl os logs`", |(_, reason)| reason);
-    write_file(STATUS, format!("has stopped ({status}): {reason}"), PRIVATE_MODE)?;
+    Status::new(StateCode::Stopped, format!("has stopped ({status}): {reason}")).publish()?;
     // It may have ended during the trial of other settings.
-    MachineDefinition::read()
+    MachineDefinition::read()?
         .map_or(Ok(false), |stored| host::apply_live(&stored.config()?.host))
         .map(drop)
 }

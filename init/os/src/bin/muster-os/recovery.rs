@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use muster_os::maintenance::server::DiskAccess;
+use muster_os::maintenance::access::{DiskAccess, OpenDisk};
 use muster_os::run::read_text;
 use muster_os::stored::{self, MachineDefinition};
 use muster_os::system_disk::{CONFIG_PARTITION, SystemDisk};
@@ -11,9 +11,7 @@ use muster_os::tpm::MachineKey;
 use muster_os::{encryption, secure_boot};
 
 use crate::console::log;
-use crate::machine::{Machine, installed_disk, is_live};
-
-const INTERVAL: Duration = Duration::from_secs(2);
+use crate::machine::{INTERVAL, Machine, installed_disk, is_live};
 
 /// Time after which a failed update is repeated.
 const RETRY: Duration = Duration::from_mins(1);
@@ -22,7 +20,8 @@ const RETRY: Duration = Duration::from_mins(1);
 pub(crate) fn keep_current(system: &SystemDisk) {
     let mut known = None;
     loop {
-        let definition = encryption::is_active().then(MachineDefinition::read).flatten();
+        let definition =
+            encryption::is_active().then(MachineDefinition::stored).and_then(Result::ok);
         let present =
             definition.map(|definition| (definition, read_text(stored::path(stored::NAME))));
         if present != known {
@@ -53,7 +52,11 @@ fn update(system: &SystemDisk, definition: &MachineDefinition, name: &str) -> Re
 /// Returns the state of the machine's disk, or of the one beside a medium.
 pub(crate) fn disk_access(machine: &Machine) -> DiskAccess {
     if encryption::is_active() {
-        return DiskAccess::Open;
+        let partition = machine.system.as_ref().and_then(|system| system.config_partition().ok());
+        let secrets = partition.and_then(encryption::envelope).zip(encryption::passphrase().ok());
+        return DiskAccess::Open(
+            secrets.map(|(envelope, passphrase)| OpenDisk { envelope, passphrase }),
+        );
     }
     let own = machine.system.as_ref().filter(|_| encryption::is_locked());
     let disk = if is_live() { installed_disk() } else { own.map(|system| system.disk.clone()) };

@@ -6,18 +6,24 @@ use std::path::Path;
 
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
+use muster_os::maintenance::access::Caller;
+use muster_os::maintenance::clearance::{ActionRecord, Clearance};
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::paths::STATUS;
-use muster_os::run::{Attempted as _, mount, names_in, read_text, remove_file, run, write_file};
+use muster_os::run::{Attempted as _, mount, names_in, remove_file, run, write_file};
+use muster_os::status::{StateCode, Status};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
 use muster_os::{encryption, image, install};
+use muster_types::UnixMillis;
 
+use crate::console::log;
+use crate::effects::perform;
 use crate::machine::{
-    Machine, Phase, Progress, STORAGE_PROBLEM, check_new, hand_over, installed_disk, is_live,
-    run_file, store,
+    Machine, Progress, STORAGE_PROBLEM, check_new, installed_disk, is_live, now, run_file, store,
 };
 use crate::recovery;
+use crate::step::{Effect, Phase};
 
 /// Directory in memory for an image that is sent.
 const UPLOAD: &str = "/var/tmp/image";
@@ -27,12 +33,36 @@ const INSTALLED_CONFIG: &str = "/run/muster-os/installed";
 /// Bytes at the end of the journal that are sent.
 const MAX_LOG: usize = 256 << 10;
 
+/// Has the cluster audit an action on a member. One that takes the node down also gets the disruption slot.
+fn clear(action: &str, caller: Caller, disrupts: bool) -> Result<(), String> {
+    // An unusable state may be that of a member.
+    if !is_member() && !run_file(STORAGE_PROBLEM).exists() {
+        return Ok(());
+    }
+    let time = UnixMillis::from(now()).as_millis();
+    let record = ActionRecord { action: action.to_owned(), caller, disrupts, time };
+    match record.ask() {
+        Clearance::Recorded => {}
+        Clearance::Unrecorded => record.defer().unwrap_or_else(|why| log(&why)),
+        Clearance::Refused(why) => return Err(format!("nothing was changed: {why}")),
+    }
+    Ok(())
+}
+
+/// Stops `musterd` with the cluster's consent. The slot is held for a node that goes down at once.
+fn take_down(action: &str, caller: Caller) -> Result<(), String> {
+    clear(action, caller, true)?;
+    run("systemctl", &["stop", "musterd"])?;
+    remove_file(STATUS)
+}
+
 pub(crate) fn carry_out(
     machine: &Machine,
     action: MaintenanceAction,
+    caller: Caller,
     transfer: &mut dyn Transfer,
 ) -> Result<String, String> {
-    let mut progress = machine.progress();
+    let (mut progress, name) = (machine.progress(), format!("{action:?}"));
     // Anybody may send that.
     progress.is_attended |= !matches!(action, MaintenanceAction::Unlock { .. });
     match action {
@@ -41,19 +71,26 @@ pub(crate) fn carry_out(
                 check_removals(&node_file)?;
             }
             progress.upload = (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
-            let outcome = apply(machine, &mut progress, node_file)?;
+            // Without the cluster's settings, which may be what keeps it out of reach. A member gets them again, on trial.
+            let definition = MachineDefinition::new(node_file);
+            let outcome = check_apply(&progress, &definition)?;
+            take_down(&name, caller)?;
+            // After a failure it starts what it has.
+            progress.phase = Phase::Preparing;
+            store(machine.system.as_ref(), &definition)?;
+            progress.is_adopted = true;
             machine.update_seed(|seed| seed.image_key = Some(image_key))?;
             Ok(outcome)
         }
         MaintenanceAction::Logs { previous } => {
-            let boot = if previous { "--boot=-1" } else { "--boot=0" };
-            let text = run("journalctl", &["--no-pager", "--output=short-iso", "--lines=2000", boot])?;
-            Ok(text[text.ceil_char_boundary(text.len().saturating_sub(MAX_LOG))..].to_owned())
+            clear(&name, caller, false)?;
+            journal(previous)
         }
         MaintenanceAction::Reboot => {
+            take_down(&name, caller)?;
             let installed = installed_disk().filter(|_| is_live());
             let plain = || Phase::MustReboot("an operator has asked for it".to_owned());
-            progress.phase = installed.map_or_else(plain, |disk| hand_over(&disk.path));
+            progress.phase = installed.map_or_else(plain, |disk| perform(machine, Effect::HandOver(disk.path), None));
             Ok("reboots".to_owned())
         }
         MaintenanceAction::Wipe if machine.system.is_none() => Err(
@@ -63,7 +100,9 @@ pub(crate) fn carry_out(
         MaintenanceAction::Wipe => {
             // An unusable state may be that of a member.
             let was_member = is_member() || run_file(STORAGE_PROBLEM).exists();
-            let config = MachineDefinition::read().filter(|_| was_member).and_then(|stored| stored.config().ok());
+            let config = MachineDefinition::stored().and_then(|stored| stored.config()).ok().filter(|_| was_member);
+            take_down(&name, caller)?;
+            progress.phase = Phase::Preparing;
             machine.update_seed(|seed| {
                 seed.must_erase = true;
                 seed.former_token = config.as_ref().map(stored::token_id).or(seed.former_token.take());
@@ -76,35 +115,50 @@ pub(crate) fn carry_out(
             if !markers.iter().any(|marker| marker.exists()) {
                 return Err("it is neither fenced nor held back for its newer data".to_owned());
             }
+            clear(&name, caller, false)?;
             markers.iter().try_for_each(remove_file)?;
             progress.phase = Phase::Preparing;
             Ok("starts its node".to_owned())
         }
-        MaintenanceAction::Backup { snapshot } => send_backup(snapshot, transfer),
+        MaintenanceAction::Backup { snapshot } => {
+            clear(&name, caller, false)?;
+            send_backup(snapshot, transfer)
+        }
         MaintenanceAction::Unlock { passphrase } => {
             let outcome = recovery::unlock(machine, &passphrase)?;
             progress.phase = Phase::MustReboot("its disk is sealed again".to_owned());
             Ok(outcome)
         }
         MaintenanceAction::RecoverAdmin { key, name, passphrase } => {
-            let disk = installed_disk().filter(|_| is_live());
-            let disk = disk.ok_or("it is no medium beside an installed node; boot one without a configuration")?;
-            let device = encryption::open_installed(&disk.partition(CONFIG_PARTITION)?.path, passphrase.as_deref())?;
-            mount(&device, INSTALLED_CONFIG, "ext4", "nodev,nosuid,noexec")?;
-            let written = write_file(Path::new(INSTALLED_CONFIG).join(stored::NEW_ADMIN), format!("{key} {name}"), PRIVATE_MODE);
-            run("umount", &[INSTALLED_CONFIG])?;
-            encryption::close().and(written)?;
-            progress.phase = hand_over(&disk.path);
+            let disk = leave_new_admin(&format!("{key} {name}"), passphrase.as_deref())?;
+            progress.phase = perform(machine, Effect::HandOver(disk), None);
             Ok("starts its node, which then consents to the new admin".to_owned())
         }
     }
 }
 
-/// Checks all that can be known before anything is written.
+fn journal(previous: bool) -> Result<String, String> {
+    let boot = if previous { "--boot=-1" } else { "--boot=0" };
+    let text = run("journalctl", &["--no-pager", "--output=short-iso", "--lines=2000", boot])?;
+    Ok(text[text.ceil_char_boundary(text.len().saturating_sub(MAX_LOG))..].to_owned())
+}
+
+/// Writes the key and the name of a new admin to the installed node. Returns the path of its disk.
+fn leave_new_admin(admin: &str, passphrase: Option<&str>) -> Result<String, String> {
+    let disk = installed_disk()
+        .ok_or("it has no installed node; boot the rescue medium on a control-plane machine")?;
+    let device = encryption::open_installed(&disk.partition(CONFIG_PARTITION)?.path, passphrase)?;
+    mount(&device, INSTALLED_CONFIG, "ext4", "nodev,nosuid,noexec")?;
+    let write = |file, text| write_file(Path::new(INSTALLED_CONFIG).join(file), text, PRIVATE_MODE);
+    let written = write(stored::NEW_ADMIN, admin).and_then(|()| write(stored::RESCUED, ""));
+    run("umount", &[INSTALLED_CONFIG])?;
+    encryption::close().and(written).map(|()| disk.path)
+}
+
 /// A stored file that cannot be read has nothing to lose, and a wrong new one is refused later.
 fn check_removals(node_file: &str) -> Result<(), String> {
     let wanted = MachineDefinition::new(node_file.to_owned());
-    let removals = MachineDefinition::read().and_then(|stored| stored.removals(&wanted).ok());
+    let removals = MachineDefinition::stored().and_then(|stored| stored.removals(&wanted)).ok();
     match removals.filter(|paths| !paths.is_empty()) {
         Some(paths) => Err(format!(
             "the file removes {}; nothing was changed. To remove that, repeat this with --yes",
@@ -114,32 +168,24 @@ fn check_removals(node_file: &str) -> Result<(), String> {
     }
 }
 
-fn apply(machine: &Machine, progress: &mut Progress, node_file: String) -> Result<String, String> {
+/// Checks all that can be known before anything is written. Returns what the machine will do.
+fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<String, String> {
     if run_file(STORAGE_PROBLEM).exists() {
         return Err("its state is unusable; `musterctl os wipe` erases it".to_owned());
     }
     if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
         return Err("it is about to reboot".to_owned());
     }
-    // Without the cluster's settings, which may be what keeps it out of reach. A member gets them again, on trial.
-    let definition = MachineDefinition::new(node_file);
     let config = definition.config()?;
     check_new(&config)?;
     encryption::check(&config.install.recovery_keys)?;
-    let outcome = if is_live() {
+    Ok(if is_live() {
         format!("installs itself on {}, and reboots", install::choose_here(&config)?.summary())
     } else if is_member() {
         format!("starts again as {}", config.name)
     } else {
         format!("starts, and looks for the cluster {}", config.cluster.name)
-    };
-    if progress.phase == Phase::Started {
-        run("systemctl", &["stop", "musterd"])?;
-        remove_file(STATUS)?;
-    }
-    store(machine.system.as_ref(), &definition)?;
-    (progress.phase, progress.is_adopted) = (Phase::Preparing, true);
-    Ok(outcome)
+    })
 }
 
 fn receive_image(
@@ -164,7 +210,7 @@ fn receive_image(
 
 /// Returns the newest saved snapshot, or the newest database of etcd.
 fn open_backup(snapshot: bool) -> Result<(u64, File), String> {
-    if !snapshot && !read_text(STATUS).starts_with("has stopped") {
+    if !snapshot && Status::of_daemon()?.is_none_or(|status| status.code != StateCode::Stopped) {
         return Err(
             "its etcd may be writing; use `musterctl etcd snapshot`, or --snapshot".to_owned()
         );

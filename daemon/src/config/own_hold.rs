@@ -1,37 +1,37 @@
-//! The disruption slot for the trial of other network settings, which may cut a control-plane node off.
+//! The disruption slot for what a control-plane node does to itself: a trial of other network settings, or a maintenance action.
 
 use std::time::Duration;
 
 use muster_state::Command;
 use muster_state::command::{AuditActor, SlotChange, TakeSlot};
 use muster_state::rollout::{HoldPhase, SlotOperation};
-use muster_types::NodeId;
 use muster_types::error::chain;
 use tokio::time::{Instant, sleep};
 
 use crate::raft::RaftGroup;
 
-/// Time for which a node waits before it reports the obstacle. Four other nodes may try and revert in it.
-const QUEUE_TIMEOUT: Duration = Duration::from_mins(5);
-
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A hold of this node. If it is dropped, the leader frees it once the node's etcd answers.
-pub(super) struct NetworkHold {
+pub(super) struct OwnHold {
     group: RaftGroup,
     nonce: u64,
 }
 
-impl NetworkHold {
+impl OwnHold {
     /// Waits for the slot. A node that is not ready and reaches no leader needs none: its change may be the repair.
     pub(super) async fn take(
         group: RaftGroup,
-        node: NodeId,
+        operation: SlotOperation,
+        patience: Duration,
         is_ready: impl Fn() -> bool,
     ) -> Result<Option<Self>, String> {
-        let (nonce, end) = (rand::random(), Instant::now() + QUEUE_TIMEOUT);
-        let (operation, by) = (SlotOperation::ChangeNetwork, AuditActor::Node(node));
-        let take = TakeSlot { nonce, node, operation, accepts_outage: false, by };
+        let (nonce, end) = (rand::random(), Instant::now() + patience);
+        let (node, by) = (group.me(), AuditActor::Node(group.me()));
+        // The repair of a member that is away takes no further one away.
+        let accepts_outage =
+            operation != SlotOperation::ChangeNetwork && group.state().is_etcd_held(&node);
+        let take = TakeSlot { nonce, node, operation, accepts_outage, by };
         loop {
             let allowed = group.catch_up().await.map(|state| state.may_disrupt(take.claim()));
             let outcome = match allowed {
@@ -44,7 +44,14 @@ impl NetworkHold {
             let obstacle = match outcome {
                 Ok(Ok(())) => return Ok(Some(Self { group, nonce })),
                 Ok(Err(refusal)) => refusal.to_string(),
-                Err(_) if !is_ready() => return Ok(None),
+                // The holder of the slot may have been the leader, so an election is waited for.
+                Err(_)
+                    if !is_ready()
+                        && (group.state().may_disrupt(take.claim()).is_ok()
+                            || Instant::now() >= end) =>
+                {
+                    return Ok(None);
+                }
                 Err(error) => chain(&error),
             };
             if Instant::now() >= end {

@@ -1,0 +1,168 @@
+//! The cluster's part in the maintenance mode of Muster OS: it tells the machine its admins, audits each action, and gives
+//! the disruption slot to one that takes the node down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_messages::AuditAction;
+use muster_os::maintenance::access::Caller;
+use muster_os::maintenance::clearance::{ActionRecord, Clearance, SLOT_TIMEOUT, SOCKET};
+use muster_os::stored::MachineDefinition;
+use muster_os::system_disk::SystemDisk;
+use muster_os::{admins, paths};
+use muster_state::command::{RecordAudit, RequestId};
+use muster_state::feature_level::SLOT_HOLDS;
+use muster_state::rollout::SlotOperation;
+use muster_state::{AuditEntry, ObservedEvent, view};
+use muster_types::{OperatorKey, Role};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::host::blocking;
+use super::own_hold::OwnHold;
+use crate::audit::{deferred, events};
+use crate::health::node_status::NodeStatusProvider;
+use crate::health::status::readiness::DAMAGE_ADVICE;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time limit for one record to be committed.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs until `stop`. On another system it does nothing.
+pub(crate) async fn run(node: Arc<NodeStatusProvider>, stop: CancellationToken) {
+    if paths::is_muster_os() {
+        let all = async { tokio::join!(follow_admins(&node), serve(&node), record_waiting(&node)) };
+        stop.run_until_cancelled(Box::pin(all)).await;
+    }
+    stop.cancelled().await;
+}
+
+/// Keeps a removed admin out of the maintenance mode. Until a control-plane node has caught up, the admins on its disk are
+/// newer than those of its state, and its store may not even open.
+async fn follow_admins(node: &NodeStatusProvider) {
+    let (is_worker, mut is_current, mut recorded) = (node.role == Role::Worker, false, None);
+    loop {
+        let admins: Vec<OperatorKey> = if let Some(group) = node.status.group() {
+            is_current = is_current || group.catch_up_within(INTERVAL).await.is_ok();
+            view::lasting_admins(&group.state()).collect()
+        } else {
+            let view = node.status.cluster_view().filter(|_| is_worker);
+            view.iter().flat_map(|view| &view.admins).filter_map(|key| key.parse().ok()).collect()
+        };
+        if (is_worker || is_current) && recorded.as_ref() != Some(&admins) {
+            let known = admins.clone();
+            match blocking(move || record_admins(known, is_worker)).await {
+                Ok(()) => recorded = Some(admins),
+                Err(why) => warn!(why, "cannot record the admins for the maintenance mode"),
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Without `admins`, those from before stay, and count only together with the console's code.
+fn record_admins(admins: Vec<OperatorKey>, is_worker: bool) -> Result<(), String> {
+    let named = admins::named_in(&MachineDefinition::stored()?.node_file);
+    SystemDisk::find()?.update_seed(|seed| {
+        seed.has_stale_operators = is_worker || admins.is_empty();
+        if !admins.is_empty() {
+            seed.take_admins_of_cluster(admins, &named);
+        }
+    })
+}
+
+async fn serve(node: &NodeStatusProvider) {
+    std::fs::remove_file(SOCKET).ok(); // that of the process before
+    let listener = match UnixListener::bind(SOCKET) {
+        Ok(listener) => listener,
+        Err(error) => return warn!(%error, "maintenance actions cannot take the disruption slot"),
+    };
+    loop {
+        if let Err(error) = async { answer(node, listener.accept().await?.0).await }.await {
+            warn!(%error, "cannot answer the agent of Muster OS");
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
+async fn answer(node: &NodeStatusProvider, socket: UnixStream) -> std::io::Result<()> {
+    let (mut socket, mut line) = (BufReader::new(socket), String::new());
+    timeout(RECORD_TIMEOUT, socket.read_line(&mut line)).await??;
+    let action: ActionRecord = serde_json::from_str(&line)?;
+    let permitted = if action.disrupts { permit_disruption(node).await } else { Ok(()) };
+    let clearance = match permitted {
+        Err(why) => Clearance::Refused(why),
+        Ok(()) if record(node, &action).await => Clearance::Recorded,
+        Ok(()) => Clearance::Unrecorded,
+    };
+    socket.write_all(format!("{}\n", serde_json::to_string(&clearance)?).as_bytes()).await
+}
+
+async fn permit_disruption(node: &NodeStatusProvider) -> Result<(), String> {
+    if node.status.get(|status| status.log_damage.is_some()) {
+        return Err(format!("its Raft log is damaged, and the cluster needs it: {DAMAGE_ADVICE}"));
+    }
+    let Some(group) = node.status.group().filter(|it| it.state().feature_level() >= SLOT_HOLDS)
+    else {
+        return Ok(());
+    };
+    let operation = SlotOperation::Restart { unit: "etcd".to_owned() };
+    // This process is stopped next. The leader frees the hold once the node's etcd answers again.
+    OwnHold::take(group, operation, SLOT_TIMEOUT, || false).await.map(drop)
+}
+
+/// Records the actions that took place without a leader.
+async fn record_waiting(node: &NodeStatusProvider) {
+    loop {
+        for action in blocking(|| Ok(ActionRecord::waiting())).await.unwrap_or_default() {
+            if !record(node, &action).await {
+                break;
+            }
+            blocking(move || action.forget())
+                .await
+                .unwrap_or_else(|why| warn!(why, "cannot delete an audited action"));
+        }
+        sleep(5 * INTERVAL).await;
+    }
+}
+
+/// Returns true once the cluster has the action. A worker may not write the audit log, so it reports an event.
+async fn record(node: &NodeStatusProvider, action: &ActionRecord) -> bool {
+    let Caller { address, key, has_code, has_recovery_key } = action.caller;
+    let proofs = match (has_code, has_recovery_key) {
+        (_, true) => "the recovery key",
+        (true, false) => "the code",
+        (false, false) => "an admin's key",
+    };
+    let request = format!("{} on {}, from {address} with {proofs}", action.action, node.name);
+    let recorded = async {
+        if node.role == Role::Worker {
+            return events::record(
+                node,
+                &ObservedEvent::Maintenance { request },
+                action.time.cast_unsigned(),
+            )
+            .await;
+        }
+        let group = node.status.group()?;
+        // Without a majority each attempt would leave an entry in the log.
+        group.catch_up().await.ok()?;
+        let id = RequestId::of(&[request.as_bytes(), &action.time.to_be_bytes()]);
+        let entry = RecordAudit {
+            by: group.me(),
+            operator: key,
+            action: AuditAction::OsMaintenance.as_str().to_owned(),
+            subject: request,
+            outcome: AuditEntry::BEGUN.to_owned(),
+            address: Some(address),
+            is_denial: false,
+        };
+        deferred::commit(&group, id, entry).await;
+        Some(())
+    };
+    timeout(RECORD_TIMEOUT, recorded).await == Ok(Some(()))
+}
