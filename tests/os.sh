@@ -5,6 +5,9 @@
 #
 #   image        no shell in it, its size, and two equal builds
 #   cluster      three machines from one image: network changes, an upgrade under load, reset
+#   readme       the default ISO on three machines with different clocks, a worker from its own medium, an upgrade
+#   released     plain and encrypted disks of the last release, with a data disk: upgrade and rollback
+#   access       maintenance mode: a wrong node.yaml, the machines' keys, a removed admin, the slot and the audit log
 #   fallback     images that are refused or do not boot, a power cut while a slot is written, rollback, a damaged slot
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
@@ -23,7 +26,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms)
+repository=$PWD parts=(image cluster readme released access fallback install adopt kubernetes secure secure-install extensions platforms)
 
 if [[ ${1-} == --inside ]]; then
   part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES
@@ -38,7 +41,7 @@ if [[ ${1-} == --inside ]]; then
 fi
 
 (($#)) || set -- "${parts[@]}"
-for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,18s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
 deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm \
   binutils qemu-utils xz-utils nftables cryptsetup-bin age efitools mtools python3-cryptography python3-importlib-resources
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then

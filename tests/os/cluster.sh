@@ -65,17 +65,14 @@ ctl etcd client-config --out etcd --ttl 3h >/dev/null
   for ((key = 0; ; key++)); do
     [[ ! -e stop ]] || break
     ! etcdctl put "load/$key" x &>/dev/null || echo "load/$key" >>acknowledged
-    # A machine is away from the moment in which it stops listening.
-    away=0
-    for n in 1 2 3; do timeout 5 socat -u /dev/null "TCP:10.99.0.1$n:2379" 2>/dev/null || away=$((away + 1)); done
-    ((away < 2)) || date >>overlaps
     sleep 1
   done
 ) &
 echo $! >writer.pid
+watch_overlaps
 ctl upgrade --image "$(built second release)" --sign --settle 5s --deadline 20m
-touch stop && wait $!
-[[ ! -e overlaps ]] || fail "two machines were away at $(cat overlaps)"
+touch stop && wait "$(<writer.pid)"
+expect_no_overlap
 lost=$(comm -23 <(sort acknowledged) <(etcdctl get --prefix --keys-only load/ | sort))
 [[ -s acknowledged && ! $lost ]] || fail "lost writes: $lost"
 echo "$(wc -l <acknowledged) writes, none lost"

@@ -1,4 +1,5 @@
 # shellcheck shell=bash
+# shellcheck disable=SC2154 # variables of os.sh
 # The images that the parts of tests/os.sh boot; sourced, from the root of the workspace.
 
 # Builds an image unless it exists: name, number of its version, further options of build.sh.
@@ -23,6 +24,22 @@ broken() {
   rm -r "$overlay"
 }
 
+# Builds an image with the programs and the scripts of the last release: name, further options of its build.sh.
+released() {
+  local to=$MUSTER_OS_IMAGES/$1 programs=$MUSTER_OS_IMAGES/released-programs source=$PWD/target/previous/source
+  [[ ! -d $to ]] || return 0
+  tests/other-versions.sh previous
+  if [[ ! -d $programs ]]; then
+    (cd "$source" && env -u RUSTC_WORKSPACE_WRAPPER CARGO_BUILD_BUILD_DIR="$repository/target" CARGO_TARGET_DIR="$repository/target/previous" \
+      cargo build --locked --profile emulation -p musterd -p muster-boot -p muster-os)
+    install -D -t "$programs" target/previous/emulation/{musterd,muster-init,muster-os,muster-initrd} target/previous/debug/musterctl
+  fi
+  mkdir -p "$source/target" && ln -sfn "$PWD/target/os" "$source/target/os"
+  MUSTER_BIN=$programs step "the image $1" "$source/deploy/os/build.sh" --out "$to.new" --version 0.1.0+os.1 \
+    --emulation --unsigned --formats iso --drivers virtio --no-kubernetes "${@:2}" >/dev/null
+  mv "$to.new" "$to"
+}
+
 # shellcheck source=tests/os/extension-images.sh
 . tests/os/extension-images.sh
 
@@ -33,14 +50,24 @@ images_of() {
       deploy/kubernetes/prepare.sh
       image full 1 --formats raw --components target/kubernetes
       ;;&
-    secure | secure-install | platforms)
+    secure | secure-install | platforms | released)
       for name in owner other; do [[ -d $MUSTER_OS_IMAGES/$name ]] || deploy/os/keys.sh "$MUSTER_OS_IMAGES/$name" >/dev/null; done
       signed=(--secure-boot "$MUSTER_OS_IMAGES/owner")
       [[ -e $MUSTER_OS_IMAGES/open-iscsi.raw ]] || deploy/os/extension.sh open-iscsi "${signed[@]}" --out "$MUSTER_OS_IMAGES" >/dev/null
       small signed 1 "${signed[@]}" --formats raw,iso,pxe --extension "$MUSTER_OS_IMAGES/open-iscsi.raw"
       ;;&
+    secure | released) small signed-second 2 "${signed[@]}" ;;&
+    released)
+      released released
+      released released-signed "${signed[@]}"
+      ;;&
+    readme)
+      # Only the programs differ from the default build: they are compiled without link-time optimisation.
+      [[ -d $MUSTER_OS_IMAGES/default ]] ||
+        MUSTER_BIN=target/emulation step 'the default image' deploy/os/build.sh --out "$MUSTER_OS_IMAGES/default" --formats iso \
+          --version "$("$MUSTER_BIN/musterd" -V | cut -d ' ' -f 2)+os.1" >/dev/null
+      ;;&
     secure)
-      small signed-second 2 "${signed[@]}"
       broken no-tpm 3 initcall_blacklist=crb_acpi_driver_init '' "${signed[@]}"
       broken unsigned 4 loglevel=4
       unpack_packages trixie target/virt-firmware python3-virt-firmware
@@ -50,8 +77,8 @@ images_of() {
       ;;
     extensions) extension_images ;;
     image) small again 1 ;;&
-    image | cluster | fallback | install | adopt | platforms | secure-install) small first 1 --formats raw,iso,pxe ;;&
-    cluster | fallback | adopt) small second 2 ;;&
+    image | cluster | fallback | install | adopt | platforms | secure-install | access) small first 1 --formats raw,iso,pxe ;;&
+    cluster | fallback | adopt | released | readme) small second 2 ;;&
     fallback)
       broken panics 3 rdinit=/none
       broken hangs 4 panic=0 'w /proc/sysrq-trigger - - - - c'

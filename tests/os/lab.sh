@@ -136,4 +136,26 @@ healthy() { eventually 1200 musterctl --timeout 30s health "$@"; }
 # Succeeds if a node runs the image with this number: node, number.
 runs() { prints "IMAGE_VERSION=.*\\+os\\.$2\"" ctl read /usr/lib/os-release -n "$1"; }
 
+# Prints the JSON in the seed of the disk of machine N.
+seed_of() {
+  dd if="$1.disk" skip="$(sfdisk --json "$1.disk" | jq '.partitiontable.partitions[1].start')" count=1024 status=none | tail -c +89 | tr -d '\0'
+}
+
+# Until `expect_no_overlap`, notes each moment in which two of the machines 1 to 3 have no etcd that listens.
+watch_overlaps() {
+  (
+    while sleep 1; do
+      away=0
+      for n in 1 2 3; do timeout 5 socat -u /dev/null "TCP:10.99.0.1$n:2379" 2>/dev/null || away=$((away + 1)); done
+      ((away < 2)) || date >>"$work/overlaps"
+    done
+  ) &
+  echo $! >"$work/watcher.pid"
+}
+
+expect_no_overlap() {
+  cut_power watcher
+  [[ ! -e $work/overlaps ]] || fail "two machines were away at $(cat "$work/overlaps")"
+}
+
 boot_id() { ctl read /proc/sys/kernel/random/boot_id -n "$1"; }

@@ -53,8 +53,8 @@ power_off 1
 mdel -i "$(esp 1)" ::loader/entries/muster-99.conf
 
 say 'a signed medium cannot open the disk, and adds an admin only with the recovery key'
-musterctl os image --from "$(built signed iso)" -o rescue.iso
 key=$(musterctl operator keygen new.key)
+musterctl os image --from "$(built signed iso)" --rescue "$key" -o rescue.iso
 forget_console 1
 from_cd rescue.iso
 shows 1 'has a node on /dev/vda'
@@ -82,6 +82,19 @@ eventually 300 prints 'worker-1 +on +LUKS2, TPM.*open-iscsi' ctl status
 prints iscsi_tcp ctl read /proc/modules -n worker-1
 lacks 2 "$(token)"
 is_sealed 2
+
+say 'the recovery key opens an encrypted worker that is stuck, for an operator whose key it does not know'
+sed 's|hostname: worker-1|&, port: 50001|' worker.yaml >stuck.yaml
+ctl os config -n worker-1 --file stuck.yaml
+forget_console 2
+power_off 2 && power_on 2
+shows 2 'code +[A-Z]'
+MUSTER_CONFIG=$work/stranger musterctl init other --control-planes 1
+repair() { code_of 2 | MUSTER_CONFIG=$work/stranger musterctl apply-config --nodes 10.99.0.12 --file worker.yaml --code --yes "$@"; }
+eventually 120 refuses 'the code alone' repair
+repair --recovery-key lab/recovery.key
+shows 2 'state +ready'
+eventually 120 prints 'apply on worker-1, from 10.99.0.1 with the recovery key' ctl events
 forget_console 2
 ctl reset worker-1 --yes --watch --settle 5s --deadline 20m
 shows 2 'state +waits for a configuration'
@@ -90,5 +103,5 @@ for number in 7 8; do
   prints ext4 blkid -p header
   [[ $(grep -caF aes-xts header) == 0 ]]
 done
-# It has its image key again.
+# It has its own key again.
 eventually 60 musterctl os logs 10.99.0.12
