@@ -52,6 +52,7 @@ impl BootEntry {
     fn text(&self, image: &OsImage) -> String {
         let OsImage { version, command_line, pcr_key, .. } = image;
         let (slot, arguments) = (self.slot, self.arguments.join(" "));
+        let command_line = without_replaced_consoles(command_line, &self.arguments);
         let trial = if self.is_on_trial { ON_TRIAL } else { "" };
         // A signed UKI ignores options, and the TPM would refuse a boot that has any.
         let last = match pcr_key {
@@ -60,6 +61,16 @@ impl BootEntry {
         };
         format!("title Muster OS {version}\nefi /EFI/muster/{slot}.efi\n{last}\n")
     }
+}
+
+/// Of the consoles of one kind, such as ttyS0 and ttyS1, the kernel uses only the first. So those of the image give way.
+fn without_replaced_consoles(line: &str, arguments: &[String]) -> String {
+    fn kind(word: &str) -> Option<&str> {
+        word.strip_prefix("console=")?.split(|c: char| !c.is_ascii_alphabetic()).next()
+    }
+    let replaced: Vec<_> = arguments.iter().filter_map(|word| kind(word)).collect();
+    let kept = line.split(' ').filter(|word| kind(word).is_none_or(|own| !replaced.contains(&own)));
+    kept.collect::<Vec<_>>().join(" ")
 }
 
 impl StoredEntry {
@@ -200,6 +211,24 @@ mod tests {
         let read: Vec<_> =
             esp.entries().into_iter().map(|one| (one.entry, one.tries_left)).collect();
         assert_eq!(read, [(new, 0), (good, 3)]);
+    }
+
+    #[test]
+    fn a_console_of_the_configuration_replaces_that_of_its_kind_in_the_image() {
+        let image: OsImage =
+            serde_json::from_slice(&muster_compat::sample("node/os-image.json")).unwrap();
+        let command_line = "ro console=tty0 console=ttyS0,115200".to_owned();
+        let image = OsImage { command_line, ..image };
+        for (argument, kept) in [
+            ("console=ttyS1,57600", "ro console=tty0"),
+            ("console=tty0", "ro console=ttyS0,115200"),
+            ("console=hvc0", &image.command_line),
+            ("netconsole=ttyS", &image.command_line),
+        ] {
+            let arguments = vec![argument.to_owned()];
+            let text = BootEntry { slot: BootSlot::A, arguments, is_on_trial: false }.text(&image);
+            assert!(text.ends_with(&format!("options {kept}  {MARKER} {argument}\n")), "{text}");
+        }
     }
 
     #[test]
