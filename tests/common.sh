@@ -82,7 +82,7 @@ prepare_lab() {
 
 # Fills target/emulation with optimised programs for Muster OS, and with the musterctl of MUSTER_BIN.
 prepare_emulation() {
-  env -u RUSTC_WORKSPACE_WRAPPER cargo build --locked --profile emulation --target-dir target -p musterd -p muster-boot -p muster-os
+  env -u RUSTC_WORKSPACE_WRAPPER cargo build --locked --profile emulation --target-dir target -p musterd -p muster-boot -p muster-os -p muster-screen
   ln -sf "$(realpath "${MUSTER_BIN:-target/debug}")/musterctl" target/emulation
 }
 

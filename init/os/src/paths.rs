@@ -27,6 +27,9 @@ pub const STATUS: &str = "/run/muster-os/status";
 /// The seed, and the small files of the image. Only a live system has it.
 pub const LIVE: &str = "/run/muster-live";
 
+/// The virtual console that a monitor shows.
+pub const MONITOR: &str = "/dev/tty1";
+
 /// Returns true if this machine runs Muster OS.
 pub fn is_muster_os() -> bool {
     static FOUND: LazyLock<bool> = LazyLock::new(|| Path::new(PARTITIONS).is_dir());
