@@ -14,8 +14,9 @@ kernel=$(ls /usr/lib/modules) made=made/muster-os-amd64
 # shellcheck source=deploy/os/media.sh
 . /srv/media.sh
 
-line='ro rootfstype=erofs systemd.verity_root_options=panic-on-corruption panic=5 oops=panic console=tty0 console=ttyS0,115200'
-line+=' gpt quiet systemd.show_status=error systemd.import_credentials=no systemd.machine_id=firmware'
+line='ro rootfstype=erofs systemd.verity_root_options=panic-on-corruption panic=5 oops=panic'
+for console in $consoles; do line+=" console=$console"; done
+line+=' gpt quiet systemd.import_credentials=no systemd.machine_id=firmware'
 [[ ! $emulation ]] || line+=' mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests'
 line+=${arguments:+ $arguments}
 # For init/os/src/bin/muster-initrd.rs.

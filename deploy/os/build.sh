@@ -10,6 +10,7 @@
 #   --no-kubernetes      leave Kubernetes and the container runtime out
 #   --components DIR     use this result of `musterctl components fetch`
 #   --overlay DIR        copy these files over the root
+#   --console LIST       the kernel's consoles, with spaces (default: 'tty0 ttyS0,115200')
 #   --kernel-args TEXT   add to the kernel's command line
 #   --secure-boot DIR    sign for Secure Boot and the TPM, with this result of deploy/os/keys.sh
 #   --extension FILE     include this result of deploy/os/extension.sh; may be repeated
@@ -17,17 +18,18 @@
 #   --key FILE           sign the release with this key (default: that of deploy/package.sh)
 #   --unsigned           do not sign it; `musterctl upgrade --image FILE --sign` can
 #
-# MUSTER_BIN=DIR takes musterd, muster-init, muster-os, muster-initrd and musterctl from DIR instead of building them.
+# MUSTER_BIN=DIR takes musterd, muster-init, muster-os, muster-initrd, muster-screen and musterctl from DIR instead of
+# building them.
 set -euo pipefail
 shopt -s inherit_errexit
 umask 022
 fail() { echo "build.sh: $1" >&2 && exit "${2:-1}"; }
-usage() { sed -n '2,20s/^# \{0,1\}//p' "$0" >&2 && exit 64; }
+usage() { sed -n '2,22s/^# \{0,1\}//p' "$0" >&2 && exit 64; }
 
 repository=$(realpath -- "$(dirname -- "$0")/../..")
 all=raw,iso,pxe,release
 formats=$all out=$repository/dist version='' drivers=all kubernetes=yes components='' overlay='' arguments='' emulation=''
-keys='' extensions=()
+keys='' extensions=() consoles='tty0 ttyS0,115200'
 key=${XDG_CONFIG_HOME:-$HOME/.config}/muster-build/release.key
 while (($#)); do
   case $1 in
@@ -43,6 +45,7 @@ while (($#)); do
     --drivers) drivers=$2 ;;
     --components) components=$(realpath -m -- "$2") ;;
     --overlay) overlay=$(realpath -e -- "$2") ;;
+    --console) consoles=$2 ;;
     --kernel-args) arguments=$2 ;;
     --secure-boot) keys=$(realpath -m -- "$2") ;;
     --extension) extensions+=("$(realpath -m -- "$2")") ;;
@@ -55,6 +58,11 @@ done
 [[ $drivers =~ ^(all|virtio)$ ]] || fail 'expected --drivers all or virtio' 64
 [[ $version =~ ^([0-9]+\.[0-9]+\.[0-9]+[0-9A-Za-z.+-]*)?$ ]] || fail 'expected a --version such as 0.2.0+os.2' 64
 [[ $arguments != *[[:cntrl:]]* ]] || fail 'expected --kernel-args on one line' 64
+[[ "$consoles " =~ ^((tty|ttyS|hvc)[0-9]+(,[0-9]+([noe][5-8]?r?)?)?\ )+$ ]] ||
+  fail "expected a --console such as 'tty0 ttyS1,115200'" 64
+[[ $consoles != *ttyS*ttyS* ]] || fail 'the kernel uses only one serial port: give --console one ttyS' 64
+# That is the first, so it gives way to one in --kernel-args.
+[[ " $arguments" != *' console=ttyS'* ]] || consoles=$(sed -E 's/ ?ttyS\S+//' <<<"$consoles")
 [[ $key != "$out"/* && $key != "$repository"/* ]] ||
   fail 'the key would be published with the images or the source: give another --key' 64
 for name in db.key db.crt pcr.key pcr.pub PK.auth KEK.auth db.auth; do
@@ -80,7 +88,7 @@ deploy/prerequisites.sh gcc libc6-dev binutils jq curl ca-certificates
 if [[ ! $bin ]]; then
   cargo_home=${CARGO_HOME:-$HOME/.cargo} bin=$PWD/target/release
   step 'programs' env CARGO_ENCODED_RUSTFLAGS="--remap-path-prefix=$PWD=/muster"$'\x1f'"--remap-path-prefix=$cargo_home=/cargo" \
-    cargo build --locked --release --target-dir target -p musterd -p musterctl -p muster-boot -p muster-os
+    cargo build --locked --release --target-dir target -p musterd -p musterctl -p muster-boot -p muster-os -p muster-screen
 fi
 if [[ ! $components ]]; then
   components=$PWD/target/os/components${kubernetes:+-kubernetes} only=(--only 'etcd,etcdutl')
@@ -94,7 +102,7 @@ work=$(mktemp -d "$PWD/target/os/build.XXXXXX")
 trap 'rm -rf --one-file-system -- "$work"' EXIT
 own=$work/own
 mkdir -p "$own"/usr/{bin,lib/muster,share/muster,share/doc/muster/licenses} "$work"/{made,release,overlay,own-initrd}
-for name in musterd muster-init muster-os; do strip -o "$own/usr/bin/$name" "$bin/$name"; done
+for name in musterd muster-init muster-os muster-screen; do strip -o "$own/usr/bin/$name" "$bin/$name"; done
 programs=(etcd etcdutl) staged=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy kubelet)
 [[ ! $kubernetes ]] ||
   programs+=("${staged[@]}" containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap)
@@ -114,7 +122,7 @@ if [[ ! $version ]]; then
 fi
 jq --args 'map(select(.files | any(IN($ARGS.positional[]))))' "${programs[@]}" <"$components/components.json" \
   >"$own/usr/lib/muster/components.json"
-stage_licences "$own" x86_64-unknown-linux-gnu musterd muster-boot muster-os
+stage_licences "$own" x86_64-unknown-linux-gnu musterd muster-boot muster-os muster-screen
 
 # The tree stays as it is: it is mounted read-only, in a namespace.
 # shellcheck disable=SC2016 # the inner shell expands them
@@ -124,7 +132,7 @@ step "image $version" unshare --mount sh -ec 'mount --bind -o ro "$1" "$1" && mo
   tree=$1 && shift 3 && exec chroot "$tree" env -i "$@" /srv/assemble.sh' \
   sh "$debian" "$work" "$keys" keys="${keys:+/opt}" \
   PATH=/usr/sbin:/usr/bin TMPDIR=/mnt SOURCE_DATE_EPOCH="$SOURCE_DATE_EPOCH" version="$version" \
-  level="$level" formats="$formats" drivers="$drivers" arguments="$arguments" emulation="$emulation" \
+  level="$level" formats="$formats" drivers="$drivers" consoles="$consoles" arguments="$arguments" emulation="$emulation" \
   etcd="$("$components/etcd" --version | sed -n 's/^etcd Version: //p')"
 
 if [[ $formats == *release* ]]; then

@@ -49,15 +49,15 @@ make_raw() {
 # One file with everything. Its second initrd is not compressed, so that `musterctl os image` finds the seed. That
 # would break a signature, so a signed one gets its seed as a credential from the ISO.
 make_live() {
-  mkdir -p live/{etc,live,usr/lib/tmpfiles.d} live/muster-live
+  cp -r /srv/live live
+  chmod -R u=rwX,go=rX live
+  mkdir live/{etc,live,muster-live}
   ln release/os-root release/os-verity live/live
   cp -r release/os release/os-kernel loader live/muster-live
   [[ $keys ]] || cp seed live/muster-live
   echo "root /live/os-root /live/os-verity $hash panic-on-corruption,x-initrd.attach" >live/etc/veritytab
-  printf 'C /run/%s\n' 'muster-live 0700 - - - /muster-live' \
-    'muster-live/seed - - - - /.extra/global_credentials/muster-seed.cred' >live/usr/lib/tmpfiles.d/muster-live.conf
   archive live >live.img
-  make_uki live.efi "root=/dev/mapper/root $line" --initrd initrd.img --initrd live.img
+  make_uki live.efi "$line" --initrd initrd.img --initrd live.img
 }
 
 # The FAT image is a file of the ISO, and also a partition for a USB stick.
