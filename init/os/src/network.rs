@@ -1,14 +1,18 @@
-//! The files of systemd-networkd for `machine.network.interfaces`. Pure.
+//! The files of systemd-networkd for `machine.network.interfaces`. Pure, apart from [`lock`].
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::Path;
 
 use muster_config::{Addressing, BondConfig, HostConfig, InterfaceConfig};
 use muster_types::text::sanitize;
 
 use crate::hardware::Link;
+use crate::paths::RUN;
+use crate::run::Attempted as _;
 
 /// Bytes of a link's name (netdevice(7)).
 const MAX_NAME: usize = 15;
@@ -26,6 +30,13 @@ struct Renderer<'a> {
     /// Settings of each link that uses DHCP or router advertisements.
     leases: String,
     out: NetworkFiles,
+}
+
+/// Keeps a card that appears from restoring the stored settings, until the file is closed. That would end a trial of other
+/// settings unnoticed, and they would count as good.
+pub fn lock() -> Result<File, String> {
+    let file = File::create(Path::new(RUN).join("network.lock"));
+    file.and_then(|file| file.lock().map(|()| file)).cannot("lock the network's settings")
 }
 
 /// An interface that cannot be made is left out, so that its links keep DHCP.

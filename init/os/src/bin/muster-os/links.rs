@@ -1,0 +1,16 @@
+//! Gives a network card its settings when it appears. udev starts this for each card.
+
+use muster_os::stored::{MachineDefinition, PlatformFacts};
+use muster_os::system_disk::SystemDisk;
+use muster_os::{host, network};
+
+/// Applies the stored settings again: their selectors and patches may match only now.
+pub(crate) fn configure() -> Result<(), String> {
+    let _lock = network::lock()?;
+    let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
+    let without_config = || {
+        let seed = SystemDisk::find().map(|system| system.seed()).unwrap_or_default();
+        PlatformFacts::read().network.with(seed.host_while_locked())
+    };
+    host::apply_live(&config.map_or_else(without_config, |config| config.host)).map(drop)
+}
