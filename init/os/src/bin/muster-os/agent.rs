@@ -8,6 +8,7 @@ use muster_config::NodeConfig;
 use muster_files::PRIVATE_MODE;
 use muster_os::console_addresses::console_addresses;
 use muster_os::paths::STATUS;
+use muster_os::report::{self, Condition};
 use muster_os::run::{
     Attempted as _, names_in, read_text, remove_file, run as run_program, write_file,
 };
@@ -16,7 +17,7 @@ use muster_os::system_disk::SystemDisk;
 use muster_os::{encryption, entries, guard, hardware, host, install, platform};
 use muster_types::NodeName;
 
-use crate::console::{log, show};
+use crate::console::{log, publish, show};
 use crate::machine::{
     CONFIG_PROBLEM, GUARDED, Machine, Phase, Progress, Report, STORAGE_PROBLEM, check_new,
     hand_over, installed_disk, is_live, is_unconfigured, power, run_file, store_user_data,
@@ -37,9 +38,6 @@ const UNREADY_LIMIT: Duration = Duration::from_mins(10);
 /// Time for which a node tries to consent to a new admin. It needs a leader for that.
 const CONSENT_TIMEOUT: Duration = Duration::from_mins(30);
 
-/// Interval at which the console is written again, because the kernel's messages push it away.
-const CONSOLE_INTERVAL: Duration = Duration::from_mins(5);
-
 const LEASES: &str = "/run/systemd/netif/leases";
 
 pub(crate) fn run() -> Result<(), String> {
@@ -52,14 +50,9 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(consent_to_new_admin);
         scope.spawn(|| machine.system.as_ref().map(recovery::keep_current));
         scope.spawn(|| follow_platform(&machine));
-        let mut shown = (String::new(), started);
         loop {
             advance(&machine, started.elapsed());
-            let screen = screen(&machine);
-            if screen != shown.0 || shown.1.elapsed() > CONSOLE_INTERVAL {
-                show(&screen);
-                shown = (screen, Instant::now());
-            }
+            show_report(&machine);
             sleep(INTERVAL);
         }
     })
@@ -169,8 +162,17 @@ fn advance(machine: &Machine, elapsed: Duration) {
             (status, is_stuck)
         }
     };
+    let condition = match &progress.phase {
+        Phase::Failed(_) => Condition::Failed,
+        Phase::Preparing if run_file(STORAGE_PROBLEM).exists() => Condition::Failed,
+        Phase::MustReboot(_) | Phase::Rebooting(_) => Condition::Working,
+        Phase::Started if state == "ready" => Condition::Ready,
+        Phase::Started if state.starts_with("has stopped") => Condition::Failed,
+        Phase::Preparing | Phase::Started => Condition::Waiting,
+    };
     drop(progress);
     let mut report = machine.report();
+    report.condition = condition;
     if report.state != state {
         log(&state);
     }
@@ -181,7 +183,8 @@ fn advance(machine: &Machine, elapsed: Duration) {
 fn announce(machine: &Machine, state: String) {
     log(&state);
     machine.report().state = state;
-    show(&screen(machine));
+    machine.report().condition = Condition::Working;
+    show_report(machine);
 }
 
 /// Returns the next phase, or what the machine waits for.
@@ -218,6 +221,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     let config = definition.config()?;
     let mut report = machine.report();
     (report.name, report.cluster) = (definition.name()?, config.cluster.name.clone());
+    report.role = config.role.to_string();
     drop(report);
     if !is_member() {
         check_new(&config)?;
@@ -323,21 +327,18 @@ fn consent_to_new_admin() {
     remove_file(path).unwrap_or_else(|why| log(&why));
 }
 
-fn screen(machine: &Machine) -> String {
-    let Report { name, state, is_in_maintenance, .. } = machine.report().clone();
-    let addresses = console_addresses();
-    let addresses =
-        if addresses.is_empty() { "only link-local ones".to_owned() } else { addresses.join(", ") };
-    let name = name.map_or_else(|| "none yet".to_owned(), |name| name.to_string());
-    let from = machine
-        .system
-        .as_ref()
-        .map_or_else(|| "live".to_owned(), |system| format!("slot {}", system.booted));
-    let code = is_in_maintenance
-        .then(|| format!("\n  code       {}   maintenance mode: musterctl discover", machine.code));
-    format!(
-        "Muster OS {} ({from})\n  name       {name}\n  addresses  {addresses}\n  state      {state}{}",
-        machine.version,
-        code.unwrap_or_default()
-    )
+fn show_report(machine: &Machine) {
+    let Report { name, cluster, role, condition, state, is_in_maintenance, .. } =
+        machine.report().clone();
+    let slot = machine.system.as_ref().map(|system| format!("slot {}", system.booted));
+    publish(report::Report {
+        version: machine.version.clone(),
+        source: slot.unwrap_or_else(|| "live".to_owned()),
+        name: name.map(|name| name.to_string()).unwrap_or_default(),
+        cluster,
+        role,
+        condition,
+        state,
+        code: is_in_maintenance.then(|| machine.code.clone()),
+    });
 }

@@ -10,7 +10,8 @@ use muster_os::image::is_signed;
 use muster_os::install::{self, is_installed};
 use muster_os::maintenance::proof::new_code;
 use muster_os::paths::{LIVE, RUN};
-use muster_os::run::{read_text, run};
+use muster_os::report::{Condition, image_version};
+use muster_os::run::run;
 use muster_os::seed::Seed;
 use muster_os::stored::{self, MachineDefinition};
 use muster_os::system_disk::SystemDisk;
@@ -113,6 +114,8 @@ pub(crate) fn hand_over(path: &str) -> Phase {
 pub(crate) struct Report {
     pub(crate) name: Option<NodeName>,
     pub(crate) cluster: String,
+    pub(crate) role: String,
+    pub(crate) condition: Condition,
     /// Of `musterd`, once it is started.
     pub(crate) port: u16,
     pub(crate) state: String,
@@ -156,11 +159,9 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new() -> Self {
-        let release = read_text("/usr/lib/os-release");
-        let version = release.lines().find_map(|line| line.strip_prefix("IMAGE_VERSION="));
         Self {
             system: SystemDisk::find().ok().filter(|_| !is_live()),
-            version: version.unwrap_or_default().trim_matches('"').to_owned(),
+            version: image_version(),
             code: new_code(),
             report: Mutex::default(),
             progress: Mutex::default(),

@@ -4,6 +4,7 @@
 mod agent;
 mod boot;
 mod console;
+mod links;
 mod listeners;
 mod machine;
 mod recovery;
@@ -31,6 +32,7 @@ fn main() -> ExitCode {
         _ if !is_muster_os() => Err("this machine does not run Muster OS".to_owned()),
         Some("boot") => boot::prepare(),
         Some("run") => agent::run(),
+        Some("link") => links::configure(),
         Some("stopped") => on_stopped(),
         Some("reboot") => go_down("reboot"),
         // The next boot erases a machine that is reset, and then switches it off.
@@ -39,7 +41,7 @@ fn main() -> ExitCode {
         Some("prepare" | "apply" | "status") => {
             Err("Muster OS is upgraded by `musterctl upgrade --image`".to_owned())
         }
-        _ => Err("usage: muster-os boot | run | stopped | reboot | poweroff".to_owned()),
+        _ => Err("usage: muster-os boot | run | link | stopped | reboot | poweroff".to_owned()),
     };
     result.map_or_else(
         |why| {
