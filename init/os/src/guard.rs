@@ -14,6 +14,7 @@ use rustix::fs::{Advice, IFlags, fadvise, ioctl_setflags};
 use crate::entries::{self, BootEntry, Esp, StoredEntry, loader_variable};
 use crate::image::is_signed;
 use crate::paths::ESP;
+use crate::report::{DiskStep, DiskWork, size_of};
 use crate::run::{Attempted as _, read_text};
 use crate::stored::{self, FAILED_ARGUMENTS, MachineDefinition};
 
@@ -191,7 +192,9 @@ pub fn verify_root(booted: BootSlot) -> Result<(), String> {
     if esp().entries().iter().all(|stored| stored.entry.slot == booted || stored.tries_left == 0) {
         return Ok(());
     }
-    let file = File::open("/dev/mapper/root").cannot("open the root")?;
+    let root = "/dev/mapper/root";
+    let _step = DiskStep::begin("checks its image", DiskWork::Read, root, size_of(root));
+    let file = File::open(root).cannot("open the root")?;
     io::copy(&mut io::BufReader::with_capacity(1 << 20, &file), &mut io::sink())
         .cannot("read the root")?;
     fadvise(&file, 0, None, Advice::DontNeed).cannot("free the root's pages")

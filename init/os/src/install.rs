@@ -15,6 +15,7 @@ use crate::hardware::{self, Disk};
 use crate::image::{self, OsImage};
 use crate::luks::Binding;
 use crate::paths::{CONFIG, LIVE, PARTITIONS};
+use crate::report::{DiskStep, DiskWork, size_of};
 use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
 use crate::secure_boot;
 use crate::seed::{PRIVATE, Seed};
@@ -178,6 +179,8 @@ pub fn install(
             PRIVATE_MODE,
         )?;
     }
+    let bytes = image::FILES.into_iter().map(|name| size_of(file(name))).sum();
+    let _step = DiskStep::begin("copies the image", DiskWork::Write, &disk.path, bytes);
     let definitions = format!("{WORK}/repart.d");
     run(
         "systemd-repart",

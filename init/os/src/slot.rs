@@ -11,6 +11,7 @@ use rustix::fs::{Advice, fadvise};
 use crate::entries::{self, Esp};
 use crate::image::OsImage;
 use crate::paths::ESP;
+use crate::report::{DiskStep, DiskWork};
 use crate::run::{Attempted as _, run, write_file};
 use crate::system_disk::SystemDisk;
 use crate::{encryption, secure_boot};
@@ -80,6 +81,8 @@ pub fn write(
             .try_for_each(|one| esp.remove(one))?;
         crate::run::remove_file(&description)?;
     }
+    let text = format!("writes {} into slot {slot}", image.version);
+    let _step = DiskStep::begin(&text, DiskWork::Write, &partitions[0].path, Some(files[0].size));
     for (place, file) in places.iter().zip(files) {
         copy(&file.path, place).cannot(format!("write {}", place.display()))?;
     }

@@ -10,6 +10,7 @@ use crate::encryption::{self, NewConfig};
 use crate::hardware::{self, Disk, Partition};
 use crate::luks::{Binding, HEADER_BYTES, Volume};
 use crate::paths::{CONFIG, ESP, PARTITIONS};
+use crate::report::{DiskStep, DiskWork};
 use crate::run::{Attempted as _, mount, read_text, run, settle};
 use crate::seed::{PRIVATE, Seed};
 use crate::{entries, stored};
@@ -181,6 +182,7 @@ impl SystemDisk {
 }
 
 fn mount_checked(device: &str, point: &str, options: &str) -> Result<(), String> {
+    let _step = DiskStep::begin(&format!("checks {point}"), DiskWork::Read, device, None);
     run("e2fsck", &["-p", device]).ok(); // as for the ESP
     mount(device, point, "ext4", options)
 }
@@ -196,6 +198,7 @@ pub(crate) fn erase_unless_encrypted(disk: &Disk) -> Result<(), String> {
 
 /// Overwrites the first bytes of a device.
 fn zero(device: &str, bytes: u64) -> Result<(), String> {
+    let _step = DiskStep::begin(&format!("erases {device}"), DiskWork::Erase, device, Some(bytes));
     let zeroed = File::options().write(true).open(device).and_then(|file| {
         // The first is quick, and fails if the disk does not promise zeros afterwards.
         let zero = |how| fallocate(&file, how | FallocateFlags::KEEP_SIZE, 0, bytes);
