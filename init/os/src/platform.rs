@@ -85,7 +85,14 @@ pub fn follow(
     let mut service =
         metadata_url(seed).ok().map(|url| MetadataService::new(state.platform, url, has_service));
     let (started, mut logged) = (Instant::now(), Vec::new());
+    let mut cards = Vec::new();
     loop {
+        // User data on a volume may have been refused for a network card that appears only later.
+        let rereads = !has_service && state.source != MetadataSource::None && wants_user_data();
+        if rereads && cards != hardware::machine_ids() {
+            cards = hardware::machine_ids();
+            read_local(&state, true).transpose().into_iter().for_each(&offer);
+        }
         let (is_wanted, is_patient) =
             (has_service && wants_user_data(), started.elapsed() < PATIENCE);
         if let Some(service) = &mut service {
@@ -100,7 +107,7 @@ pub fn follow(
         state.hide_user_data_if(is_installed());
         state.store().unwrap_or_else(|why| log(&why));
         let is_served = service.as_ref().is_none_or(MetadataService::is_done);
-        if is_served && !is_wanted && state.exposes_user_data.is_none() {
+        if is_served && !is_wanted && !rereads && state.exposes_user_data.is_none() {
             return;
         }
         sleep(INTERVALS[usize::from(!is_patient)]);
