@@ -109,6 +109,7 @@ impl HostSettings {
     }
 
     async fn try_out(&self, wanted: MachineDefinition) -> Result<(), String> {
+        let _lock = blocking(muster_os::network::lock).await?;
         let (was_ready, tried) = (is_ready(), wanted.clone());
         let is_kept = match blocking(move || host::apply_live(&tried.config()?.host)).await {
             Ok(is_risky) => Ok(!is_risky || self.survives_trial(was_ready).await),

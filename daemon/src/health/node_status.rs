@@ -10,6 +10,8 @@ use muster_config::{ConfigProblem, HostConfig, NodeConfig};
 use muster_init::units::{UnitName, UnitPhase, UnitStatus};
 use muster_kubernetes::policy::PolicyStatus;
 use muster_messages::operator as wire;
+use muster_os::paths::is_muster_os;
+use muster_os::report::{Condition, UnitReport};
 use muster_pki::CertificateDer;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::inspect::describe;
@@ -115,6 +117,11 @@ impl NodeStatusProvider {
             };
             if told.as_ref() != Some(&status) && status.publish() {
                 told = Some(status);
+            }
+            if is_muster_os() {
+                let units: Vec<_> =
+                    self.status.get(|node| node.units.iter().map(unit_report).collect());
+                UnitReport::store_all(&units);
             }
             stop.run_until_cancelled(next_tick(SERVICE_STATUS_INTERVAL)).await;
         }
@@ -322,6 +329,16 @@ pub(crate) fn unit_message(name: UnitName, status: &UnitStatus) -> wire::Unit {
 pub(crate) fn unit_with_reason(name: UnitName, unit: &PublishedUnit) -> wire::Unit {
     let waiting_for = unit_reason(name, unit).unwrap_or_default();
     wire::Unit { waiting_for, ..unit_message(name, &unit.status) }
+}
+
+/// Returns a unit as the screen of Muster OS shows it.
+fn unit_report((name, unit): (&UnitName, &PublishedUnit)) -> UnitReport {
+    let condition = match unit.status.phase {
+        UnitPhase::BackingOff | UnitPhase::Lost | UnitPhase::Refused => Condition::Failed,
+        _ if unit_reason(*name, unit).is_some() => Condition::Waiting,
+        _ => Condition::Ready,
+    };
+    UnitReport { name: name.to_string(), condition, phase: unit_phase(unit.status.phase).word() }
 }
 
 const fn unit_phase(phase: UnitPhase) -> wire::unit::Phase {
