@@ -49,8 +49,9 @@ images_of() {
       broken other-policy 5 loglevel=4 '' --secure-boot "$MUSTER_OS_IMAGES/other"
       ;;
     extensions) extension_images ;;
+    screen) unpack_packages trixie target/ipxe ipxe ;;&
     image) small again 1 ;;&
-    image | cluster | fallback | install | adopt | platforms | secure-install) small first 1 --formats raw,iso,pxe ;;&
+    image | cluster | fallback | install | adopt | screen | platforms | secure-install) small first 1 --formats raw,iso,pxe ;;&
     cluster | fallback | adopt) small second 2 ;;&
     fallback)
       broken panics 3 rdinit=/none
