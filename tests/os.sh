@@ -15,6 +15,7 @@
 #   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
 #   secure-install   the same from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset
 #   extensions   qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback
+#   screen       the monitor, iPXE, another serial port, a late network card, a root that is not found
 #   platforms    NoCloud, and a metadata service; bad user data
 #
 # MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in
@@ -26,7 +27,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster readme released access fallback install adopt kubernetes secure secure-install extensions platforms)
+repository=$PWD parts=(image cluster readme released access fallback install adopt kubernetes secure secure-install extensions screen platforms)
 
 if [[ ${1-} == --inside ]]; then
   part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES

@@ -4,13 +4,13 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use muster_files::PRIVATE_MODE;
-use muster_os::console_addresses::console_addresses;
 use muster_os::platform;
+use muster_os::report;
 use muster_os::run::{read_text, remove_file, run as run_program, write_file};
 use muster_os::status::Status;
 use muster_os::stored;
 
-use crate::console::{log, show};
+use crate::console::{log, publish, show};
 use crate::facts::Observer;
 use crate::machine::{
     CONFIG_PROBLEM, INTERVAL, Machine, Report, STORAGE_PROBLEM, is_unconfigured, run_file,
@@ -22,11 +22,8 @@ use crate::{boot_entries, effects, listeners, recovery};
 /// Time for which a node tries to consent to a new admin. It needs a leader for that.
 const CONSENT_TIMEOUT: Duration = Duration::from_mins(30);
 
-/// Interval at which the console is written again, because the kernel's messages push it away.
-const CONSOLE_INTERVAL: Duration = Duration::from_mins(5);
-
 pub(crate) fn run() -> Result<(), String> {
-    let (machine, started) = (Machine::new(), Instant::now());
+    let machine = Machine::new();
     if let Some(system) = &machine.system {
         system.update_seed(|seed| seed.hand_overs = Some(0)).unwrap_or_else(|why| log(&why));
     }
@@ -38,14 +35,10 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(consent_to_new_admin);
         scope.spawn(|| machine.system.as_ref().map(recovery::keep_current));
         scope.spawn(|| follow_platform(&machine));
-        let (mut observer, mut shown) = (Observer::new(), (String::new(), started));
+        let mut observer = Observer::new();
         loop {
             advance(&machine, &mut observer);
-            let screen = screen(&machine);
-            if screen != shown.0 || shown.1.elapsed() > CONSOLE_INTERVAL {
-                show(&screen);
-                shown = (screen, Instant::now());
-            }
+            show_report(&machine);
             sleep(INTERVAL);
         }
     })
@@ -76,21 +69,21 @@ fn advance(machine: &Machine, observer: &mut Observer) {
         match step(&progress.phase, &observer.look(machine, &progress)) {
             Step::Do(effect) => {
                 if let Some(status) = effect.announcement() {
-                    report(machine, status);
-                    show(&screen(machine));
+                    set_status(machine, status);
+                    show_report(machine);
                 }
                 progress.phase = effects::perform(machine, effect, progress.upload.as_deref());
             }
             Step::Wait { phase, status, is_in_maintenance } => {
                 progress.phase = phase;
                 machine.report().is_in_maintenance = is_in_maintenance;
-                return report(machine, status);
+                return set_status(machine, status);
             }
         }
     }
 }
 
-fn report(machine: &Machine, status: Status) {
+fn set_status(machine: &Machine, status: Status) {
     let mut report = machine.report();
     if report.status != status {
         log(&status.text);
@@ -120,22 +113,17 @@ fn consent_to_new_admin() {
     remove_file(rescued).and(remove_file(path)).unwrap_or_else(|why| log(&why));
 }
 
-fn screen(machine: &Machine) -> String {
-    let Report { name, status: Status { text: state, .. }, is_in_maintenance, .. } =
-        machine.report().clone();
-    let addresses = console_addresses();
-    let addresses =
-        if addresses.is_empty() { "only link-local ones".to_owned() } else { addresses.join(", ") };
-    let name = name.map_or_else(|| "none yet".to_owned(), |name| name.to_string());
-    let from = machine
-        .system
-        .as_ref()
-        .map_or_else(|| "live".to_owned(), |system| format!("slot {}", system.booted));
-    let code = is_in_maintenance
-        .then(|| format!("\n  code       {}   maintenance mode: musterctl discover", machine.code));
-    format!(
-        "Muster OS {} ({from})\n  name       {name}\n  addresses  {addresses}\n  state      {state}{}",
-        machine.version,
-        code.unwrap_or_default()
-    )
+fn show_report(machine: &Machine) {
+    let Report { name, cluster, role, status, is_in_maintenance, .. } = machine.report().clone();
+    let slot = machine.system.as_ref().map(|system| format!("slot {}", system.booted));
+    publish(report::Report {
+        version: machine.version.clone(),
+        source: slot.unwrap_or_else(|| "live".to_owned()),
+        name: name.map(|name| name.to_string()).unwrap_or_default(),
+        cluster,
+        role,
+        condition: status.code.into(),
+        state: status.text,
+        code: is_in_maintenance.then(|| machine.code.clone()),
+    });
 }

@@ -91,6 +91,7 @@ fn config(machine: &Machine) -> Result<Config, String> {
     }
     let mut report = machine.report();
     (report.name, report.cluster) = (name, config.cluster.name.clone());
+    report.role = config.role.to_string();
     drop(report);
     if !is_member() {
         check_new(&config)?;

@@ -10,7 +10,8 @@ use muster_os::image::is_signed;
 use muster_os::install::is_installed;
 use muster_os::maintenance::proof::new_code;
 use muster_os::paths::{LIVE, RUN};
-use muster_os::run::{read_text, run};
+use muster_os::report::image_version;
+use muster_os::run::run;
 use muster_os::seed::Seed;
 use muster_os::status::Status;
 use muster_os::stored::{self, MachineDefinition, is_member};
@@ -130,6 +131,7 @@ pub(crate) fn store_user_data(system: Option<&SystemDisk>, text: String) -> Resu
 pub(crate) struct Report {
     pub(crate) name: Option<NodeName>,
     pub(crate) cluster: String,
+    pub(crate) role: String,
     /// Of `musterd`, once it is started.
     pub(crate) port: u16,
     pub(crate) status: Status,
@@ -159,11 +161,9 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new() -> Self {
-        let release = read_text("/usr/lib/os-release");
-        let version = release.lines().find_map(|line| line.strip_prefix("IMAGE_VERSION="));
         Self {
             system: SystemDisk::find().ok().filter(|_| !is_live()),
-            version: version.unwrap_or_default().trim_matches('"').to_owned(),
+            version: image_version(),
             code: new_code(),
             report: Mutex::default(),
             progress: Mutex::default(),

@@ -7,6 +7,7 @@ mod boot_entries;
 mod console;
 mod effects;
 mod facts;
+mod links;
 mod listeners;
 mod machine;
 mod recovery;
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         _ if !is_muster_os() => Err("this machine does not run Muster OS".to_owned()),
         Some("boot") => boot::prepare(),
         Some("run") => agent::run(),
+        Some("link") => links::configure(),
         Some("stopped") => on_stopped(),
         Some("reboot") => go_down("reboot"),
         // The next boot erases a machine that is reset, and then switches it off.
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
         Some("prepare" | "apply" | "status") => {
             Err("Muster OS is upgraded by `musterctl upgrade --image`".to_owned())
         }
-        _ => Err("usage: muster-os boot | run | stopped | reboot | poweroff".to_owned()),
+        _ => Err("usage: muster-os boot | run | link | stopped | reboot | poweroff".to_owned()),
     };
     result.map_or_else(
         |why| {
