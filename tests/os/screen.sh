@@ -23,12 +23,12 @@ has_all() {
 is_in_place() { [[ $(screen 1 | grep -n 'Muster OS') =~ ^1:[^$'\n']*$ ]]; }
 
 # The card has a network of its own, so no other card can answer for it.
-plug_card() { monitor 1 'device_add virtio-net-pci,bus=slot,netdev=late,mac=52:54:00:00:01:01,romfile=' >/dev/null; }
+plug_card() { monitor 1 'device_add virtio-net-pci,bus=bay,netdev=late,mac=52:54:00:00:01:01,romfile=' >/dev/null; }
 answers_on_card() { socat -u /dev/null TCP:10.98.0.11:50001,connect-timeout=2; }
 
 start_network
 ip tuntap add late mode tap && ip address add 10.98.0.1/24 dev late && ip link set late up
-slot=(-device 'pcie-root-port,id=slot,chassis=1' -netdev 'tap,id=late,ifname=late,script=no,downscript=no')
+slot=(-device 'pcie-root-port,id=bay,chassis=1' -netdev 'tap,id=late,ifname=late,script=no,downscript=no')
 
 musterctl init lab --control-planes 1
 card='{deviceSelector: {hardwareAddr: "52:54:00:00:01:01"}, addresses: [10.98.0.11/24], vlans: [{vlanId: 7, addresses: [10.97.0.11/24]}]}'
@@ -39,7 +39,7 @@ mkdir www
 musterctl os image --config lab/node.yaml --from "$(built first efi)" -o www/muster.efi
 printf '#!ipxe\ndhcp\nchain http://10.99.0.1/muster.efi\n' >www/boot.ipxe
 python3 -m http.server --bind 10.99.0.1 --directory www 80 &>http.log &
-echo $! >http.pid
+echo $! >http.pid && disown
 # The lab's DHCP server names no file.
 cut_power dnsmasq
 dnsmasq --conf-file=/dev/null --port=0 --interface=lab --bind-interfaces --no-ping --user=root --dhcp-range=10.99.0.100,10.99.0.200 \
