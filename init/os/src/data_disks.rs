@@ -1,92 +1,302 @@
-//! The disks of `machine.disks`. systemd-repart adds their partitions, and never deletes or shrinks one.
+//! The disks of `machine.disks`. A mount point finds its partition by an identity on the disk, so the name of the device
+//! matters only for the first use. systemd-repart adds partitions, and never deletes or shrinks one.
 
-use std::path::Path;
+mod identity;
+mod plan;
+mod records;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use muster_boot::Digest;
 use muster_config::DataDisk;
 use muster_files::PRIVATE_MODE;
+use rustix::fs::{FlockOperation, flock, major, minor, statfs};
 
+use self::plan::{DiskFacts, MountSource};
+use self::records::{MountRecord, MountRecords};
 use crate::encryption;
-use crate::hardware::{self, Disk};
-use crate::install::is_blank;
+use crate::hardware::{self, DATA_PARTITION, Disk, Partition};
 use crate::paths::RUN;
-use crate::run::{mount, read_text, run, settle, write_file};
-use crate::stored::check_beside_encryption;
+use crate::run::{Attempted as _, mount, read_text, run, settle, write_file};
+use crate::stored::{MachineDefinition, check_beside_encryption};
 
-/// The names of the partitions: this and a number.
-const PREFIX: &str = "muster-data-";
+/// The start of the path under which a disk's problem is reported.
+pub const PROBLEM_PATH: &str = "machine.disks.";
 
-/// Returns the disk, if it may be partitioned: it is empty, or all of it is Muster's. Changes nothing.
-pub(crate) fn check(wanted: &DataDisk) -> Result<Disk, String> {
-    if encryption::is_active() {
-        check_beside_encryption(wanted)?;
-    }
-    let (device, shown) = (hardware::resolve(&wanted.device), wanted.device.display());
-    let found = hardware::disks().into_iter().find(|disk| Path::new(&disk.path) == device);
-    let disk = found.ok_or_else(|| format!("the machine has no disk {shown}"))?;
-    let is_own = !disk.partitions.is_empty()
-        && disk.partitions.iter().all(|one| one.name.starts_with(PREFIX));
-    if is_own || is_blank(&disk) {
-        return Ok(disk);
-    }
-    Err(format!("{} has other data; name an empty disk", disk.summary()))
+/// File in [`RUN`] that exists once kubelet may start in this boot.
+const PODS_ADMITTED: &str = "pods-admitted";
+
+/// `s_last_mounted` in the superblock of ext4: its offset in the partition, and its length.
+const LAST_MOUNTED: (u64, usize) = (1024 + 0x88, 64);
+
+/// `TMPFS_MAGIC` of statfs(2).
+const TMPFS: rustix::fs::FsWord = 0x0102_1994;
+
+/// What is at a mount point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum MountState {
+    Absent,
+    /// A directory of the system disk.
+    Directory,
+    /// Empty and read-only, so that nothing fills the system disk in place of the missing one.
+    Placeholder,
+    Mounted,
+    /// Its disk has gone while it was mounted.
+    Detached,
 }
 
-/// Partitions and mounts a disk. After a failure its directories are read-only, so that pods cannot fill the system disk.
-pub(crate) fn provide(wanted: &DataDisk) -> Result<(), String> {
-    let disk = partition(wanted);
-    let mut result = disk.as_ref().map(drop).map_err(Clone::clone);
-    for (number, partition) in (1..).zip(&wanted.partitions) {
-        let point = partition.mountpoint.to_string_lossy();
-        let mounts = read_text("/proc/self/mounts");
-        match mounts.lines().find_map(|line| line.split_once(&format!(" {point} "))) {
-            Some(("tmpfs", _)) => run("umount", &[&point]).map(drop)?,
-            Some(_) => continue,
-            None => {}
+fn state_of(point: &Path) -> Result<MountState, String> {
+    let examine = || format!("examine {}", point.display());
+    let device = match fs::metadata(point) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(MountState::Absent),
+        found => found.cannot(examine())?.dev(),
+    };
+    Ok(if device == fs::metadata(point.join("..")).cannot(examine())?.dev() {
+        MountState::Directory
+    } else if statfs(point).cannot(examine())?.f_type == TMPFS {
+        MountState::Placeholder
+    } else if Path::new(&format!("/sys/dev/block/{}:{}", major(device), minor(device))).exists() {
+        MountState::Mounted
+    } else {
+        MountState::Detached
+    })
+}
+
+fn last_mount(partition: &Partition) -> Option<PathBuf> {
+    let mut field = [0; LAST_MOUNTED.1];
+    File::open(&partition.path).ok()?.read_exact_at(&mut field, LAST_MOUNTED.0).ok()?;
+    Some(std::ffi::CStr::from_bytes_until_nul(&field).ok()?.to_str().ok()?.into())
+}
+
+fn facts<'a>(
+    configured: &'a [DataDisk],
+    disks: &'a [Disk],
+    records: &'a MountRecords,
+) -> DiskFacts<'a> {
+    let (resolve, is_blank) = (hardware::resolve, Disk::is_blank);
+    DiskFacts { configured, disks, records, resolve, is_blank, last_mount }
+}
+
+/// Excludes other changes of disks, also those of another process, until the file is dropped.
+pub(crate) fn lock() -> Result<File, String> {
+    let file = File::create(Path::new(RUN).join("disks.lock")).cannot("lock the disks")?;
+    flock(&file, FlockOperation::LockExclusive).cannot("lock the disks")?;
+    Ok(file)
+}
+
+pub(crate) fn problem_path(wanted: &DataDisk) -> String {
+    format!("{PROBLEM_PATH}{}", wanted.device.display())
+}
+
+fn check_encryption(wanted: &DataDisk) -> Result<(), String> {
+    if encryption::is_active() { check_beside_encryption(wanted) } else { Ok(()) }
+}
+
+/// Returns the paths of the disks that `wanted` would use, or why it cannot be had. Changes nothing.
+pub(crate) fn check(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>, String> {
+    check_encryption(wanted)?;
+    let (disks, records) = (hardware::disks(), records::read(configured)?);
+    let sources = facts(configured, &disks, &records).plan(wanted)?;
+    Ok(sources.into_iter().map(|source| source.disk().path.clone()).collect())
+}
+
+/// Returns the disks of the stored settings, and those of the cluster that are not stored yet.
+pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>, String> {
+    let stored = MachineDefinition::read().ok_or("cannot read node.yaml")?;
+    let mut all = stored.config()?.host.disks.unwrap_or_default();
+    for disk in of_cluster.into_iter().flatten() {
+        if !all.contains(&disk) {
+            all.push(disk);
         }
-        let mounted = disk.as_ref().map_err(Clone::clone).and_then(|disk| {
-            mount(
-                &disk.partition(&format!("{PREFIX}{number}"))?.path,
-                &point,
-                "ext4",
-                "nodev,nosuid",
-            )
+    }
+    Ok(all)
+}
+
+/// Partitions and mounts what is not mounted yet. Returns the problems by their paths. It can be repeated.
+pub fn provide(configured: &[DataDisk]) -> BTreeMap<String, String> {
+    let locked = lock();
+    // Also without disks: the file tells a new member from one that an earlier release has run.
+    let recorded = locked.as_ref().map_err(Clone::clone).and_then(|_| {
+        let records = records::read(configured)?;
+        records::write(&records)
+    });
+    let problems = configured.iter().filter_map(|wanted| {
+        let provided = provide_disk(wanted, configured, recorded.clone());
+        Some((problem_path(wanted), provided.err()?))
+    });
+    problems.collect()
+}
+
+fn provide_disk(
+    wanted: &DataDisk,
+    configured: &[DataDisk],
+    recorded: Result<(), String>,
+) -> Result<(), String> {
+    let (has_pods, mut pending, mut result) = (are_pods_admitted(), Vec::new(), Ok(()));
+    for (index, point) in wanted.partitions.iter().map(|one| &one.mountpoint).enumerate() {
+        match state_of(point)? {
+            MountState::Mounted => {}
+            // A pod may use it, so it changes at the next boot.
+            MountState::Directory if has_pods => {}
+            MountState::Detached => {
+                let point = point.display();
+                result =
+                    Err(format!("the disk of {point} is gone; attach it, then `musterctl reboot`"));
+            }
+            state => {
+                pending.push((index, point.to_string_lossy(), state == MountState::Placeholder));
+            }
+        }
+    }
+    if pending.is_empty() {
+        return result;
+    }
+    let devices = recorded.and_then(|()| prepare(wanted, configured));
+    for (index, point, mut is_covered) in pending {
+        let mounted = devices.as_ref().map_err(Clone::clone).and_then(|devices| {
+            // With pods it stays below the disk, so that the directory is at no time writable.
+            if is_covered && !has_pods {
+                run("umount", &[&point])?;
+                is_covered = false;
+            }
+            mount(&devices[index], &point, "ext4", "nodev,nosuid")
         });
-        if mounted.is_err() {
-            mount("tmpfs", &point, "tmpfs", "ro")?;
-        }
+        let must_cover = mounted.is_err() && !is_covered;
         result = result.and(mounted);
+        if must_cover {
+            result = result.and(mount("tmpfs", &point, "tmpfs", "ro"));
+        }
     }
     result
 }
 
-fn partition(wanted: &DataDisk) -> Result<Disk, String> {
-    let disk = check(wanted)?;
-    if disk.partitions.len() >= wanted.partitions.len() {
-        return Ok(disk);
+/// Gives each mount point of a disk a partition with its identity, and records that. Returns their devices.
+fn prepare(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>, String> {
+    check_encryption(wanted)?;
+    let (mut records, mut disks) = (records::read(configured)?, hardware::disks());
+    let (mut uuids, mut new, mut is_changed) = (Vec::new(), Vec::new(), false);
+    let sources = facts(configured, &disks, &records).plan(wanted)?;
+    let mut former = Vec::new();
+    for (one, source) in wanted.partitions.iter().zip(&sources) {
+        let uuid = match source {
+            MountSource::Existing(disk, partition) => {
+                let uuid = identity::uuid_for(&one.mountpoint, &partition.uuid);
+                if uuid != partition.uuid {
+                    set_uuid(disk, partition, &uuid)?;
+                    former.push(Some(partition.uuid.clone()));
+                    is_changed = true;
+                }
+                (source.disk().path.clone(), uuid)
+            }
+            MountSource::New(disk) => {
+                let random = Digest::of(read_text("/proc/sys/kernel/random/uuid").as_bytes());
+                let uuid = identity::uuid_for(&one.mountpoint, &random.to_string());
+                new.push((*disk, uuid.clone(), one.size));
+                (disk.path.clone(), uuid)
+            }
+        };
+        uuids.push(uuid);
     }
+    if let Some((disk, ..)) = new.first() {
+        add_partitions(disk, new.iter().map(|(_, uuid, size)| (uuid.as_str(), *size)))?;
+        is_changed = true;
+    }
+    records.retain(|_, record| !former.contains(&record.uuid));
+    for (one, (_, uuid)) in wanted.partitions.iter().zip(&uuids) {
+        let record = MountRecord { device: wanted.device.clone(), uuid: Some(uuid.clone()) };
+        records.insert(one.mountpoint.clone(), record);
+    }
+    records::write(&records)?;
+    if is_changed {
+        settle();
+        disks = hardware::disks();
+    }
+    let device = |(path, uuid): &(String, String)| {
+        let mut all =
+            disks.iter().filter(|disk| disk.path == *path).flat_map(|disk| &disk.partitions);
+        let found = all.find(|one| one.uuid == *uuid).map(|one| one.path.clone());
+        found.ok_or_else(|| format!("the kernel has not found the partition {uuid} of {path} yet"))
+    };
+    uuids.iter().map(device).collect()
+}
+
+/// Changes only the partition table, which has a copy against a power cut.
+fn set_uuid(disk: &Disk, partition: &Partition, uuid: &str) -> Result<(), String> {
+    let number = partition.number.to_string();
+    // udev reads the table again when the disk is closed.
+    let options = ["--lock", "--no-reread", "--no-tell-kernel", "--part-uuid"];
+    run("sfdisk", &[&options[..], &[&disk.path, &number, uuid]].concat()).map(drop)
+}
+
+/// `new`: the UUID and the size of each.
+fn add_partitions<'a>(
+    disk: &Disk,
+    new: impl Iterator<Item = (&'a str, Option<u64>)>,
+) -> Result<(), String> {
     let definitions = format!("{RUN}/repart.d");
-    std::fs::remove_dir_all(&definitions).ok(); // those of the disk before
-    for (number, partition) in (1..).zip(&wanted.partitions) {
-        let size = partition
-            .size
-            .map(|size| format!("SizeMinBytes={0}\nSizeMaxBytes={0}\n", size / 4096 * 4096));
-        let text = format!(
-            "[Partition]\nType=linux-generic\nLabel={PREFIX}{number}\nFormat=ext4\n{}",
-            size.unwrap_or_default()
-        );
+    fs::remove_dir_all(&definitions).ok(); // those of the disk before
+    // systemd-repart pairs its files with the partitions by their order.
+    let mut existing: Vec<_> = disk.partitions.iter().collect();
+    existing.sort_by_key(|one| one.number);
+    let existing = existing.into_iter().map(|one| (None, Some(one.bytes)));
+    for (number, (uuid, size)) in
+        (1..).zip(existing.chain(new.map(|(uuid, size)| (Some(uuid), size))))
+    {
+        let size =
+            size.map(|size| format!("SizeMinBytes={0}\nSizeMaxBytes={0}\n", size / 4096 * 4096));
+        let content =
+            uuid.map(|uuid| format!("Label={DATA_PARTITION}{number}\nUUID={uuid}\nFormat=ext4\n"));
+        let [size, content] = [size, content].map(Option::unwrap_or_default);
+        let text = format!("[Partition]\nType=linux-generic\n{size}{content}");
         write_file(format!("{definitions}/{number:03}.conf"), text, PRIVATE_MODE)?;
     }
-    run(
-        "systemd-repart",
-        &[
-            "--dry-run=no",
-            "--empty=allow",
-            "--seed=random",
-            "--definitions",
-            &definitions,
-            &disk.path,
-        ],
-    )?;
-    settle();
-    check(wanted)
+    let options = ["--dry-run=no", "--empty=allow", "--seed=random", "--definitions"];
+    run("systemd-repart", &[&options[..], &[&definitions, &disk.path]].concat()).map(drop)
+}
+
+fn are_pods_admitted() -> bool {
+    Path::new(RUN).join(PODS_ADMITTED).exists()
+}
+
+/// Returns the mount points that pods have to wait for, each with its device. Once there are none, there are none
+/// for the rest of the boot: a new setting must not stop the kubelets of all nodes at once.
+pub fn admit_pods(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<(PathBuf, PathBuf)>, String> {
+    if are_pods_admitted() {
+        return Ok(Vec::new());
+    }
+    let (_lock, mut awaited) = (lock()?, Vec::new());
+    for disk in configured(of_cluster)? {
+        for one in disk.partitions {
+            if state_of(&one.mountpoint)? != MountState::Mounted {
+                awaited.push((one.mountpoint, disk.device.clone()));
+            }
+        }
+    }
+    if awaited.is_empty() {
+        write_file(Path::new(RUN).join(PODS_ADMITTED), "", PRIVATE_MODE)?;
+    }
+    Ok(awaited)
+}
+
+/// Returns the mount points that start empty if this disk is wiped.
+pub(crate) fn released_by(disk: &Disk, disks: &[Disk]) -> Result<Vec<PathBuf>, String> {
+    // A machine in maintenance mode may have no usable configuration.
+    let configured = configured(None).unwrap_or_default();
+    Ok(facts(&configured, disks, &records::read(&configured)?).released_by(disk))
+}
+
+/// Lets these mount points take an empty disk.
+pub(crate) fn release(points: &[PathBuf]) -> Result<(), String> {
+    if points.is_empty() {
+        return Ok(());
+    }
+    let mut records = records::read(&configured(None).unwrap_or_default())?;
+    records.retain(|point, _| !points.contains(point));
+    records::write(&records)
 }

@@ -1,14 +1,29 @@
 //! The disks, physical interfaces and ids of a machine, from sysfs and udev's database.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use muster_types::text::sanitize;
 use serde::{Deserialize, Serialize};
 
-use crate::run::{names_in, read_text};
+use crate::run::{Attempted as _, names_in, read_text};
 
 /// sysfs counts in these, whatever the disk's own are.
 const SECTOR: u64 = 512;
+
+/// Bytes at each end of a disk in which partition tables, RAID and file systems leave their marks.
+pub(crate) const MARKED: usize = 1 << 20;
+
+/// The names of the partitions of `machine.disks`: this and a number.
+pub(crate) const DATA_PARTITION: &str = "muster-data-";
+
+const BY_ID: &str = "/dev/disk/by-id";
+
+/// Types of partitions from which a firmware starts: the ESP and GRUB's in a GPT, and the ESP in an MBR.
+const BOOT_TYPES: [&str; 3] =
+    ["c12a7328-f81f-11d2-ba4b-00a0c93ec93b", "21686148-6449-6e6f-744e-656564454649", "0xef"];
 
 /// UUIDs that boards have instead of their own.
 const PLACEHOLDER_UUIDS: [&str; 3] = [
@@ -24,7 +39,13 @@ pub struct Disk {
     pub bytes: u64,
     pub model: String,
     pub serial: String,
+    /// udev's serial, which for a SCSI disk is its WWN and not the one on its label. Selectors match both.
+    #[serde(skip)]
+    pub udev_serial: String,
     pub wwid: String,
+    /// Its shortest name below `/dev/disk/by-id`, if it has one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub id_path: String,
     pub is_read_only: bool,
     /// Of a file system on the whole disk.
     pub file_system: String,
@@ -43,6 +64,9 @@ pub struct Partition {
     pub uuid: String,
     pub file_system: String,
     pub label: String,
+    /// A firmware can start an operating system from it.
+    #[serde(skip)]
+    pub is_bootable: bool,
 }
 
 /// A physical network interface.
@@ -65,15 +89,64 @@ impl Disk {
 
     /// Describes it for a message.
     pub fn summary(&self) -> String {
-        let size = format!("{} GB", self.bytes / 1_000_000_000);
+        let size = size(self.bytes);
         let parts = [&size, &self.model, &self.serial].into_iter().filter(|part| !part.is_empty());
-        format!("{} ({})", self.path, parts.cloned().collect::<Vec<_>>().join(", "))
+        sanitize(&format!("{} ({})", self.path, parts.cloned().collect::<Vec<_>>().join(", ")))
     }
+
+    /// Returns the kernel's name, such as `sda`.
+    pub(crate) fn name(&self) -> &str {
+        self.path.trim_start_matches("/dev/")
+    }
+
+    pub(crate) fn wipe_command(&self) -> String {
+        format!("`musterctl wipe disk {} -n NODE`", self.name())
+    }
+
+    /// Returns true if it has only zeros at both ends.
+    pub(crate) fn is_blank(&self) -> Result<bool, String> {
+        let mut ends = vec![0; 2 * MARKED];
+        let read = File::open(&self.path).and_then(|file| {
+            file.read_exact_at(&mut ends[..MARKED], 0)?;
+            file.read_exact_at(&mut ends[MARKED..], self.bytes.saturating_sub(MARKED as u64))
+        });
+        read.cannot(format!("read {}", self.summary()))?;
+        Ok(ends == vec![0; 2 * MARKED])
+    }
+}
+
+impl Partition {
+    pub(crate) fn is_for_data(&self) -> bool {
+        self.name.starts_with(DATA_PARTITION)
+    }
+}
+
+/// Formats the size of a disk as `musterctl` does.
+pub(crate) fn size(bytes: u64) -> String {
+    let (shift, unit) = if bytes >> 40 > 0 { (40, "TiB") } else { (30, "GiB") };
+    let tenths = (u128::from(bytes) * 10) >> shift;
+    format!("{}.{} {unit}", tenths / 10, tenths % 10)
+}
+
+/// Returns true for a name that follows a disk into another bay.
+pub(crate) fn is_id_path(device: &Path) -> bool {
+    device.starts_with(BY_ID)
+}
+
+fn udev_record(directory: &Path) -> String {
+    read_text(format!("/run/udev/data/b{}", read_text(directory.join("dev"))))
+}
+
+fn id_path(directory: &Path) -> String {
+    let record = udev_record(directory);
+    let names = record.lines().filter_map(|line| line.strip_prefix("S:disk/by-id/"));
+    let name = names.min_by_key(|name| (name.len(), *name));
+    name.map(|name| format!("{BY_ID}/{name}")).unwrap_or_default()
 }
 
 /// Returns the properties that udev has found for a block device.
 fn properties(directory: &Path) -> BTreeMap<String, String> {
-    let text = read_text(format!("/run/udev/data/b{}", read_text(directory.join("dev"))));
+    let text = udev_record(directory);
     let pairs = text.lines().filter_map(|line| line.strip_prefix("E:")?.split_once('='));
     pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
@@ -98,6 +171,9 @@ fn partition(directory: &Path, name: &str) -> Option<Partition> {
         uuid: take("ID_PART_ENTRY_UUID"),
         file_system: take("ID_FS_TYPE"),
         label: take("ID_FS_LABEL"),
+        // The flag is that of an MBR's active partition.
+        is_bootable: BOOT_TYPES.contains(&take("ID_PART_ENTRY_TYPE").as_str())
+            || take("ID_PART_ENTRY_FLAGS") == "0x80",
     })
 }
 
@@ -117,10 +193,12 @@ pub fn disks() -> Vec<Disk> {
             bytes: bytes_of(&directory),
             // udev replaces spaces, and SCSI cuts the names of SATA disks short.
             model: first(&["ID_MODEL"]).replace('_', " "),
-            serial: first(&["ID_SERIAL_SHORT", "ID_SERIAL"]),
+            serial: first(&["ID_SCSI_SERIAL", "ID_SERIAL_SHORT", "ID_SERIAL"]),
+            udev_serial: first(&["ID_SERIAL_SHORT", "ID_SERIAL"]),
             wwid: Some(read_text(directory.join("device/wwid")))
                 .filter(|id| !id.is_empty())
                 .unwrap_or_else(|| first(&["ID_WWN"])),
+            id_path: id_path(&directory),
             is_read_only: read_text(directory.join("ro")) == "1" || name.starts_with("sr"),
             file_system: first(&["ID_FS_TYPE"]),
             label: first(&["ID_FS_LABEL"]),

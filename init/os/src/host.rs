@@ -33,8 +33,9 @@ pub fn network_problem(config: &HostConfig) -> Option<String> {
 
 /// Returns the interfaces, disks and extensions that this machine cannot have. Changes nothing.
 pub fn foresee_problems(config: &HostConfig) -> HostProblems {
-    let disks = config.disks.iter().flatten().filter_map(|disk| {
-        Some((format!("machine.disks.{}", disk.device.display()), data_disks::check(disk).err()?))
+    let configured = config.disks.as_deref().unwrap_or_default();
+    let disks = configured.iter().filter_map(|disk| {
+        Some((data_disks::problem_path(disk), data_disks::check(disk, configured).err()?))
     });
     let network = network_problem(config).map(|why| ("machine.network".to_owned(), why));
     disks.chain(network).chain(extensions::missing(config)).collect()
@@ -128,11 +129,7 @@ pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
             problems.insert(format!("machine.kernel.modules.{}", module.name), why);
         }
     }
-    for disk in config.disks.iter().flatten() {
-        if let Err(why) = data_disks::provide(disk) {
-            problems.insert(format!("machine.disks.{}", disk.device.display()), why);
-        }
-    }
+    let of_disks = data_disks::provide(config.disks.as_deref().unwrap_or_default());
     let variables = config.env.iter().flatten().map(|(name, value)| format!("{name}='{value}'\n"));
     write_file(Path::new(RUN).join("proxy"), variables.collect::<String>(), PRIVATE_MODE)?;
     let kernel_args = Some(entries::booted_arguments());
@@ -140,6 +137,8 @@ pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
     let record =
         serde_json::to_vec(&(booted.at_boot(), &problems)).cannot("encode the settings")?;
     write_file(Path::new(RUN).join(BOOTED), record, PRIVATE_MODE)?;
+    // They are not in the record: `musterd` tries the disks again, and reports what still fails.
+    problems.extend(of_disks);
     Ok(problems)
 }
 

@@ -1,14 +1,18 @@
 //! Installation from a live system: the choice of the disk, and one run of systemd-repart. That writes the partition
 //! table last, so a disk is either installed or has none.
 
+mod choice;
+
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_boot::BootSlot;
-use muster_config::{InstallConfig, NodeConfig};
+use muster_config::NodeConfig;
 use muster_files::PRIVATE_MODE;
 
+pub use self::choice::is_installed;
+use self::choice::{DiskRequest, choose};
+use crate::data_disks;
 use crate::encryption::{self, NewConfig};
 use crate::entries::{BootEntry, Esp};
 use crate::hardware::{self, Disk};
@@ -18,15 +22,10 @@ use crate::paths::{CONFIG, LIVE, PARTITIONS};
 use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
 use crate::secure_boot;
 use crate::seed::{PRIVATE, Seed};
-use crate::system_disk::{
-    CONFIG_PARTITION, ESP_PARTITION, booted_partition, check_size, erase_unless_encrypted,
-};
+use crate::system_disk::{ESP_PARTITION, booted_partition, erase_unless_encrypted};
 
 /// Directory in memory for the files of the new disk.
 const WORK: &str = "/var/tmp/install";
-
-/// Bytes at each end of a disk in which partition tables, RAID and file systems leave their marks.
-const MARKED: usize = 1 << 20;
 
 /// Bytes of the partition with the configuration.
 const CONFIG_BYTES: u64 = 128 << 20;
@@ -35,91 +34,23 @@ const LOADER: &str = "EFI/BOOT/BOOTX64.EFI";
 const KEYS: &str = "loader/keys/auto";
 const BOOT_OPTION: &str = "Muster OS";
 
-/// Returns true if a disk has only zeros at both ends.
-pub fn is_blank(disk: &Disk) -> bool {
-    let (mut read, zeros) = (vec![0; MARKED], vec![0; MARKED]);
-    File::open(&disk.path).is_ok_and(|file| {
-        let ends = [0, disk.bytes.saturating_sub(MARKED as u64)];
-        ends.iter().all(|at| file.read_exact_at(&mut read, *at).is_ok() && read == zeros)
-    })
-}
-
-/// Returns true if a disk has a node of Muster OS.
-pub fn is_installed(disk: &Disk) -> bool {
-    disk.partition(CONFIG_PARTITION).is_ok()
-}
-
-/// Returns true for a stick with the ISO or with Ventoy, and for any disk with a configuration volume.
-fn is_medium(disk: &Disk) -> bool {
-    let systems = disk.partitions.iter().map(|one| (&one.file_system, &one.label));
-    let mut systems = systems.chain([(&disk.file_system, &disk.label)]);
-    disk.is_read_only
-        || systems.any(|(kind, label)| {
-            kind == "iso9660" || ["cidata", "vtoyefi"].contains(&&*label.to_ascii_lowercase())
-        })
-}
-
-/// Chooses the disk to install on. `device`: `machine.install.disk` without links. Pure, apart from `is_blank`.
-pub fn choose<'a>(
-    disks: &'a [Disk],
-    (install, device): (&InstallConfig, Option<&Path>),
-    is_blank: impl Fn(&Disk) -> bool,
-) -> Result<&'a Disk, String> {
-    let list =
-        |disks: &[&Disk]| disks.iter().map(|disk| disk.summary()).collect::<Vec<_>>().join(", ");
-    let usable: Vec<_> = disks.iter().filter(|disk| !is_medium(disk)).collect();
-    let known = if usable.is_empty() { "none".to_owned() } else { list(&usable) };
-    // As in Talos, the selector comes first.
-    let is_selected = |disk: &Disk| match device {
-        Some(device) if install.selector.is_empty() => Path::new(&disk.path) == device,
-        _ => install.selector.matches(disk.bytes, [&disk.model, &disk.serial, &disk.wwid]),
-    };
-    let is_named = device.is_some() || !install.selector.is_empty();
-    let mut selected: Vec<_> = usable.iter().copied().filter(|disk| is_selected(disk)).collect();
-    if !is_named {
-        // Unasked, only the one disk that is empty and large enough, whatever `wipe` says.
-        selected.retain(|disk| check_size(disk).is_ok() && is_blank(disk));
-    }
-    let disk = match selected[..] {
-        [disk] => disk,
-        _ if !is_named => {
-            return Err(format!(
-                "the machine has not exactly one empty disk of 8 GB; set machine.install.disk. Its disks: {known}"
-            ));
-        }
-        [] if disks.iter().any(is_selected) => {
-            return Err(format!("machine.install selects a boot medium; choose among: {known}"));
-        }
-        [] => return Err(format!("machine.install selects no disk; choose among: {known}")),
-        _ => {
-            return Err(format!(
-                "machine.install.diskSelector is ambiguous; add the serial of one of: {}",
-                list(&selected)
-            ));
-        }
-    };
-    check_size(disk)?;
-    if !install.wipe && !is_blank(disk) {
-        return Err(format!(
-            "{} has data; to overwrite it, set machine.install.wipe: true",
-            disk.summary()
-        ));
-    }
-    Ok(disk)
-}
-
-/// Chooses among the disks of this machine. Changes nothing.
-pub fn choose_here(config: &NodeConfig) -> Result<Disk, String> {
+/// Chooses among the disks of this machine. `is_attended`: an operator has sent the file. Changes nothing.
+pub fn choose_here(config: &NodeConfig, is_attended: bool) -> Result<Disk, String> {
     let (mut disks, booted) = (hardware::disks(), booted_partition().ok());
-    let for_data: Vec<_> =
-        config.host.disks.iter().flatten().map(|disk| hardware::resolve(&disk.device)).collect();
-    disks.retain(|disk| !for_data.iter().any(|device| *device == Path::new(&disk.path)));
+    let (configured, mut for_data) = (config.host.disks.as_deref().unwrap_or_default(), Vec::new());
+    for wanted in configured {
+        // While one is missing, the others may have its name.
+        for_data.extend(data_disks::check(wanted, configured)?);
+    }
     for disk in &mut disks {
         // Such as a stick with the EFI file on it.
         disk.is_read_only |= disk.partitions.iter().any(|one| Some(&one.uuid) == booted.as_ref());
     }
-    let device = config.install.disk.as_deref().map(hardware::resolve);
-    choose(&disks, (&config.install, device.as_deref()), is_blank).cloned()
+    let (install, device) =
+        (&config.install, config.install.disk.as_deref().map(hardware::resolve));
+    let request =
+        DiskRequest { install, device: device.as_deref(), for_data: &for_data, is_attended };
+    choose(&disks, &request, Disk::is_blank).cloned()
 }
 
 /// Returns the path of a file of the running live image. The initrd has attached the large ones as loop devices.
@@ -250,58 +181,4 @@ pub fn boot_next(disk: &Disk) -> Result<(), String> {
     }
     run("efibootmgr", &["--bootnext", &number.ok_or("the firmware has not kept the boot option")?])
         .map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_config::DiskSelector;
-
-    use super::*;
-
-    fn chosen(present: &[&str], device: &str, model: &str, wipe: bool) -> Result<String, String> {
-        let disk = |name: &&str| Disk {
-            path: format!("/dev/{name}"),
-            bytes: if *name == "small" { 4 << 30 } else { 100 << 30 },
-            model: format!("Acme {name}"),
-            file_system: if *name == "stick" { "iso9660".to_owned() } else { String::new() },
-            ..Disk::default()
-        };
-        let disks: Vec<_> = present.iter().map(disk).collect();
-        let selector = DiskSelector {
-            model: (!model.is_empty()).then(|| model.to_owned()),
-            ..DiskSelector::default()
-        };
-        let install = InstallConfig { selector, wipe, ..InstallConfig::default() };
-        let device = (!device.is_empty()).then(|| Path::new(device));
-        choose(&disks, (&install, device), |disk| {
-            disk.path.contains("empty") || disk.path.contains("small")
-        })
-        .map(|disk| disk.path.clone())
-    }
-
-    #[test]
-    fn the_medium_is_never_chosen_and_data_only_with_wipe() {
-        let all = ["stick", "small", "used", "empty"];
-        assert_eq!(chosen(&all, "", "", true).unwrap(), "/dev/empty");
-        assert_eq!(chosen(&all, "/dev/used", "", true).unwrap(), "/dev/used");
-        assert_eq!(chosen(&["stick", "used"], "", "acme *", true).unwrap(), "/dev/used");
-        for (present, device, model, wipe, problem) in [
-            (&all[..], "/dev/stick", "", true, "selects a boot medium"),
-            (&all, "/dev/used", "", false, "has data"),
-            (&all, "/dev/small", "", true, "too small"),
-            (
-                &all,
-                "/dev/other",
-                "",
-                true,
-                "selects no disk; choose among: /dev/small (4 GB, Acme small)",
-            ),
-            (&all, "", "Acme*", true, "ambiguous"),
-            (&["used"], "", "", true, "not exactly one empty disk"),
-            (&["empty", "empty2"], "", "", false, "not exactly one empty disk"),
-        ] {
-            let error = chosen(present, device, model, wipe).unwrap_err();
-            assert!(error.contains(problem), "{device} {model}: {error}");
-        }
-    }
 }

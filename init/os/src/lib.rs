@@ -3,7 +3,8 @@
 //! code decides and writes its files. Every function blocks, and every error is a message for the operator.
 
 pub mod console_addresses;
-mod data_disks;
+pub mod data_disks;
+pub mod disk_wipe;
 pub mod encryption;
 pub mod entries;
 pub mod extensions;

@@ -1,0 +1,53 @@
+//! The partitions that this machine has mounted. They keep a spare from being formatted in place of a missing disk.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use muster_config::DataDisk;
+use serde::{Deserialize, Serialize};
+
+use crate::hardware::is_id_path;
+use crate::run::Attempted as _;
+use crate::stored;
+
+/// File on the configuration partition.
+const FILE: &str = "data-disks.json";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct MountRecord {
+    /// The name that `machine.disks` had for the disk.
+    pub(super) device: PathBuf,
+    /// Of the partition; `None` if it is only known that there was one.
+    pub(super) uuid: Option<String>,
+}
+
+/// By mount point.
+pub(super) type MountRecords = BTreeMap<PathBuf, MountRecord>;
+
+pub(super) fn read(configured: &[DataDisk]) -> Result<MountRecords, String> {
+    match std::fs::read(stored::path(FILE)) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| assumed(configured))),
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).cannot("read which disks this machine has had")
+        }
+        // It has run an earlier release until now.
+        Err(_) if stored::is_member() => Ok(assumed(configured)),
+        Err(_) => Ok(MountRecords::new()),
+    }
+}
+
+pub(super) fn write(records: &MountRecords) -> Result<(), String> {
+    stored::write(FILE, &serde_json::to_string(records).cannot("encode the disks")?)
+}
+
+/// Returns records for each disk whose name may have passed to a spare.
+pub(super) fn assumed(configured: &[DataDisk]) -> MountRecords {
+    let mut records = MountRecords::new();
+    for disk in configured.iter().filter(|disk| !is_id_path(&disk.device)) {
+        let record = MountRecord { device: disk.device.clone(), uuid: None };
+        records.extend(disk.partitions.iter().map(|one| (one.mountpoint.clone(), record.clone())));
+    }
+    records
+}
