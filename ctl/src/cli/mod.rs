@@ -55,6 +55,7 @@ mod token;
 mod upgrade;
 mod version;
 mod watch;
+mod wipe;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -103,6 +104,7 @@ use self::status::Status;
 use self::token::TokenCommand;
 use self::upgrade::{Upgrade, UpgradeKubernetes};
 use self::version::Version;
+use self::wipe::WipeCommand;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError, NodeArgument};
 use crate::context::{ClusterContext, ContextError, ContextStore};
 use crate::output::{OutputFormat, Printer};
@@ -198,6 +200,8 @@ enum Command {
     Restart(Restart),
     #[command(flatten)]
     Power(PowerCommand),
+    #[command(subcommand)]
+    Wipe(WipeCommand),
     Rollback(Rollback),
     #[command(subcommand)]
     Rollout(RolloutCommand),
@@ -275,6 +279,7 @@ impl Command {
             | Self::Version(_)
             | Self::Restart(_)
             | Self::Power(_)
+            | Self::Wipe(_)
             | Self::Rollback(_)
             | Self::UpgradeKubernetes(_)
             | Self::Events(_) => true,
@@ -405,6 +410,7 @@ async fn execute(
         Command::Services(services) => services.run(&mut api()?, out).await,
         Command::Service(service) => service.run(&mut api()?, global.timeout, out).await,
         Command::Logs(logs) => logs.run(&mut api()?, out).await,
+        Command::Wipe(wipe) => wipe.run(&mut api()?, out).await,
         Command::Machine(machine) => machine.run(&mut api()?, out).await,
         Command::Files(files) => files.run(&mut api()?, out).await,
         Command::Probe(probe) => probe.run(&mut api()?, out).await,

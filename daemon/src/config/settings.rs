@@ -11,6 +11,7 @@ use muster_init::settings::{
     ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
 };
 use muster_messages::node::{ConfigFile, FetchConfigReply};
+use muster_os::data_disks;
 use muster_state::feature_level::WORKERS_WITHOUT_SECRETS;
 use muster_types::{ConfigVersion, NodeName, Role};
 use ring::digest::{SHA256, digest};
@@ -129,8 +130,14 @@ impl SettingsController {
             let settings = agreed::of_files(&current.files).ok()?.settings(&self.name, self.role);
             Some(settings.host)
         });
-        let outcome = host.converge(own).await;
+        let disks = own.as_ref().and_then(|own| own.disks.clone());
+        let mut outcome = host.converge(own).await;
         status.needs_reboot = outcome.needs_reboot;
+        // A disk may appear late, and so may the cluster's list. `converge` reports an unreadable node.yaml.
+        let provide = move || data_disks::configured(disks).map(|all| data_disks::provide(&all));
+        if let Ok(Ok(problems)) = tokio::task::spawn_blocking(provide).await {
+            outcome.problems.extend(problems);
+        }
         outcome.problems
     }
 

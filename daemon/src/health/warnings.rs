@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_messages::operator as wire;
+use muster_os::data_disks::PROBLEM_PATH;
 use muster_state::{AuditAction, ClusterAuthorities, ClusterState};
 use muster_types::text::{counted, sanitize, short_list};
 use muster_types::{NodeName, UnixMillis};
@@ -49,6 +50,9 @@ pub(super) fn unapplied_config(
     let (config, current) = (node.config.as_ref()?, state.config_version().0);
     if config.version < current {
         return Some(format!("{} has version {}, not {current}", node.name, config.version));
+    }
+    if let Some(disk) = config.problems.iter().find(|one| one.path.starts_with(PROBLEM_PATH)) {
+        return Some(format!("{}: {}: {}", node.name, disk.path, disk.message));
     }
     let problems = config.problems.len();
     (problems > 0).then(|| format!("{} has {}", node.name, counted(problems, "problem")))

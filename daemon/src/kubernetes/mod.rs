@@ -3,6 +3,7 @@
 
 mod api_server_restart;
 mod corrupt_etcd;
+mod disk_gate;
 pub(crate) mod dns_loops;
 pub(crate) mod floating;
 mod images;
@@ -368,6 +369,10 @@ impl KubernetesController {
                 };
                 // A stop waits for its handover.
                 supervisors.spawn("floating-addresses", floating.run(stop.clone()));
+            } else if disk_gate::holds(name.as_str()) {
+                let node = (self.node_calls.status.name.clone(), self.node_calls.status.role);
+                let gate = disk_gate::run(name.as_str(), node, self.config.clone(), sender);
+                controllers.spawn("disk-gate", gate);
             }
             let controller = UnitController {
                 definition,

@@ -17,20 +17,23 @@ const REMOTE: [&str; 9] =
 
 /// Lists the block devices that have a size, and their partitions.
 pub(crate) fn list() -> ProcResult<Vec<Disk>> {
-    let disks = procfs::diskstats()?.into_iter().map(|stat| disk(&stat));
-    Ok(disks.filter(|disk| disk.size > 0).collect())
+    Ok(procfs::diskstats()?
+        .iter()
+        .filter_map(|stat| disk(Path::new("/sys/class/block"), stat))
+        .collect())
 }
 
-fn disk(stat: &DiskStat) -> Disk {
+fn disk(devices: &Path, stat: &DiskStat) -> Option<Disk> {
     // The name of a device with a slash in it has a `!` in /sys.
-    let path = Path::new("/sys/class/block").join(stat.name.replace('/', "!"));
+    let path = devices.join(stat.name.replace('/', "!"));
     let read = |name: &str| {
         fs::read_to_string(path.join(name))
             .map_or_else(|_| String::new(), |text| text.trim().to_owned())
     };
     let parent = (!read("partition").is_empty()).then(|| fs::canonicalize(&path).ok()).flatten();
     let parent = parent.and_then(|path| Some(path.parent()?.file_name()?.to_string_lossy().into()));
-    Disk {
+    let first = |names: [&str; 2]| names.map(read).into_iter().find(|id| !id.is_empty());
+    let disk = Disk {
         name: stat.name.clone(),
         size: read("size").parse().unwrap_or(0u64).saturating_mul(SECTOR),
         model: read("device/model"),
@@ -42,7 +45,12 @@ fn disk(stat: &DiskStat) -> Disk {
         bytes_read: stat.sectors_read.saturating_mul(SECTOR),
         bytes_written: stat.sectors_written.saturating_mul(SECTOR),
         busy_ms: stat.time_in_progress,
-    }
+        serial: first(["serial", "device/serial"]).unwrap_or_default(),
+        wwid: first(["device/wwid", "wwid"]).unwrap_or_default(),
+        id_path: String::new(),
+    };
+    // Each path to an NVMe disk is a hidden device beside the disk.
+    (disk.size > 0 && read("hidden") != "1").then_some(disk)
 }
 
 /// Lists the mounts of the machine's first process. A service manager may show `musterd` others, such as a
@@ -96,6 +104,24 @@ fn file_system(mount: MountInfo, root: &Path) -> FileSystem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The bug: it was also listed as nvme0c0n1.
+    #[test]
+    fn an_nvme_disk_is_listed_once_with_its_ids() {
+        let devices = tempfile::tempdir().unwrap();
+        let listed = [("nvme0c0n1", "1"), ("nvme0n1", "0")].map(|(name, hidden)| {
+            let path = devices.path().join(name);
+            fs::create_dir_all(path.join("device")).unwrap();
+            for (file, text) in
+                [("size", "8"), ("hidden", hidden), ("device/serial", "S1  \n"), ("wwid", "eui.1")]
+            {
+                fs::write(path.join(file), text).unwrap();
+            }
+            let stat = DiskStat::from_line(&format!("259 0 {name} 0 0 0 0 0 0 0 0 0 0 0")).unwrap();
+            disk(devices.path(), &stat).map(|disk| [disk.serial, disk.wwid].join(" "))
+        });
+        assert_eq!(listed, [None, Some("S1 eui.1".to_owned())]);
+    }
 
     /// The bug: no mount was listed.
     #[test]

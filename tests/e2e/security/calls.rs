@@ -179,6 +179,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::DescribeMachine, "netstat", 0, &[0]),
     row(OperatorMethod::DescribeMachine, "time", 0, &[0]),
     row(OperatorMethod::ReplaceNodeFile, REPLACE_NODE_FILE, 1, &[1]),
+    row(OperatorMethod::WipeDisk, "wipe disk none -n cp-1 --yes", 1, &[1]),
     row(OperatorMethod::ListFiles, "ls /proc/sys/vm", 0, &[0]),
     row(OperatorMethod::ReadFile, "read /proc/uptime", 0, &[0]),
     row(OperatorMethod::Probe, "ping 127.0.0.1 --count 1", 0, &[0]),

@@ -84,6 +84,9 @@ struct DiskRow {
     name: String,
     size: u64,
     model: Option<String>,
+    serial: Option<String>,
+    wwid: Option<String>,
+    id_path: Option<String>,
     parent: Option<String>,
     read_only: bool,
     rotational: bool,
@@ -100,6 +103,9 @@ impl From<Disk> for DiskRow {
             name: disk.name,
             size: disk.size,
             model: non_empty(disk.model),
+            serial: non_empty(disk.serial),
+            wwid: non_empty(disk.wwid),
+            id_path: non_empty(disk.id_path),
             parent: non_empty(disk.parent),
             read_only: disk.read_only,
             rotational: disk.rotational,
@@ -115,13 +121,15 @@ impl From<Disk> for DiskRow {
 impl MachineTableRow for DiskRow {
     const LIST: &'static str = "disks";
     const HEADS: &'static [&'static str] =
-        &["DISK", "SIZE", "READ", "WRITTEN", "BUSY", "READ ONLY", "MODEL"];
+        &["DISK", "SIZE", "SERIAL", "WWID", "READ", "WRITTEN", "BUSY", "READ ONLY", "MODEL"];
 
     fn cells(&self) -> Vec<String> {
         let indent = if self.parent.is_some() { "  " } else { "" };
         vec![
             format!("{indent}{}", self.name),
             format_size(self.size),
+            or_dash(self.serial.clone().unwrap_or_default()),
+            or_dash(self.wwid.clone().unwrap_or_default()),
             format_size(self.bytes_read),
             format_size(self.bytes_written),
             format_span(self.busy_ms),

@@ -12,6 +12,7 @@ mod context;
 mod cordon;
 mod debug;
 mod defragmentation;
+mod disks;
 mod etcd;
 mod etcd_majority;
 mod etcd_restore;

@@ -3,6 +3,7 @@
 //! before. Only a dry run of flags, and the calls about images and debug containers, run a program.
 
 mod debug;
+mod disks;
 mod disruption;
 mod dry_run;
 mod files;
@@ -146,7 +147,12 @@ impl NodeCalls {
         &self,
         request: wire::DescribeMachineRequest,
     ) -> Result<wire::DescribeMachineReply, Status> {
-        let described = blocking(move || muster_machine::describe(&request)).await?;
+        let describe = move || {
+            let mut reply = muster_machine::describe(&request)?;
+            disks::add_ids(&mut reply.disks);
+            Ok::<_, muster_machine::DescribeError>(reply)
+        };
+        let described = blocking(describe).await?;
         described.map_err(|error| Status::failed_precondition(chain(&error)))
     }
 
