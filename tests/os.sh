@@ -7,6 +7,7 @@
 #   cluster      three machines from one image: network changes, an upgrade under load, reset
 #   fallback     images that are refused or do not boot, a power cut while a slot is written, rollback, a damaged slot
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
+#   disks        a forgotten medium; data disks that are old, moved, missing or late; `wipe disk`
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
 #   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
@@ -23,7 +24,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms)
+repository=$PWD parts=(image cluster fallback install disks adopt kubernetes secure secure-install extensions platforms)
 
 if [[ ${1-} == --inside ]]; then
   part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES
@@ -38,7 +39,7 @@ if [[ ${1-} == --inside ]]; then
 fi
 
 (($#)) || set -- "${parts[@]}"
-for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,18s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,19s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
 deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm \
   binutils qemu-utils xz-utils nftables cryptsetup-bin age efitools mtools python3-cryptography python3-importlib-resources
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then

@@ -31,7 +31,7 @@ refuses 'cannot prove' musterctl "${apply[@]}" lab/node.yaml
 say 'bad configurations are named, and nothing is written'
 with() { sed "s|^machine:|&\\n  $1|" lab/node.yaml >changed.yaml && musterctl "${apply[@]}" changed.yaml --insecure; }
 refuses 'unknown field' with 'instal: {}'
-refuses 'not exactly one empty disk' with '# none'
+refuses 'no disk is empty: /dev/vdb .* has data' with '# none'
 refuses 'has data; to overwrite it' with 'install: {disk: /dev/disk/by-id/virtio-system-1}'
 refuses 'too small' with 'install: {diskSelector: {serial: small}}'
 refuses 'ambiguous' with 'install: {wipe: true, diskSelector: {serial: "s*"}}'

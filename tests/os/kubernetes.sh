@@ -42,3 +42,16 @@ kubectl expose pod web --port 80
 pod client 'until wget -qO- http://web; do sleep 2; done'
 eventually 900 prints '^hello$' kubectl logs client
 prints '/dev/vd.1 /var/mnt/data ext4' ctl read /proc/1/mounts -n cp-1
+
+say 'without that disk kubelet does not start, and etcd does; the disk is used when it appears'
+power_off 1
+forget_console 1
+memory=4096 power_on 1 -icount shift=1,sleep=on -rtc clock=vm -device virtio-scsi-pci,id=hba
+eventually 900 prints kube-apiserver ctl processes -n cp-1
+eventually 600 refuses 'kubelet.*/var/mnt/data' ctl health
+[[ $(ctl processes -n cp-1 -o json | jq '[.processes[].command | select(test("^[^ ]*/kubelet( |$)"))] | length') == 0 ]]
+monitor 1 "drive_add 0 if=none,id=data,format=raw,file=$PWD/data.disk" >/dev/null
+monitor 1 'device_add scsi-hd,bus=hba.0,drive=data' >/dev/null
+healthy
+eventually 300 pod reader 'cat /data/index.html'
+eventually 900 prints '^hello$' kubectl logs reader

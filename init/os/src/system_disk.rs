@@ -209,9 +209,5 @@ pub(crate) fn check_size(disk: &Disk) -> Result<(), String> {
     if disk.bytes >= MIN_BYTES {
         return Ok(());
     }
-    Err(format!(
-        "{} is too small; Muster OS needs {} GB",
-        disk.summary(),
-        MIN_BYTES / 1_000_000_000
-    ))
+    Err(format!("{} is too small; Muster OS needs {}", disk.summary(), hardware::size(MIN_BYTES)))
 }

@@ -264,7 +264,7 @@ fn install(machine: &Machine, progress: &Progress, config: &NodeConfig) -> Resul
             "waits for {image} of machine.install.image, which `musterctl apply-config` sends"
         ));
     }
-    let disk = install::choose_here(config)?;
+    let disk = install::choose_here(config, progress.is_adopted)?;
     // It may have appeared only now.
     if install::is_installed(&disk) && !progress.is_adopted {
         return Ok(hand_over(&disk.path));

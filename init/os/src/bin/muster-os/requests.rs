@@ -122,12 +122,18 @@ fn apply(machine: &Machine, progress: &mut Progress, node_file: String) -> Resul
         return Err("it is about to reboot".to_owned());
     }
     // Without the cluster's settings, which may be what keeps it out of reach. A member gets them again, on trial.
-    let definition = MachineDefinition::new(node_file);
+    let mut definition = MachineDefinition::new(node_file);
     let config = definition.config()?;
     check_new(&config)?;
+    // No disk keeps it out of reach, and without them a worker would start its pods on the system disk.
+    let before = MachineDefinition::read().filter(|_| is_member());
+    definition.cluster.disks = before.and_then(|before| before.cluster.disks);
     encryption::check(&config.install.recovery_keys)?;
     let outcome = if is_live() {
-        format!("installs itself on {}, and reboots", install::choose_here(&config)?.summary())
+        format!(
+            "installs itself on {}, and reboots",
+            install::choose_here(&config, true)?.summary()
+        )
     } else if is_member() {
         format!("starts again as {}", config.name)
     } else {
