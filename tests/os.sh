@@ -10,6 +10,7 @@
 #   access       maintenance mode: a wrong node.yaml, the machines' keys, a removed admin, the slot and the audit log
 #   fallback     images that are refused or do not boot, a power cut while a slot is written, rollback, a damaged slot
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
+#   disks        a forgotten medium; data disks that are old, moved, missing or late; `wipe disk`
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
 #   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
@@ -27,7 +28,8 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster readme released access fallback install adopt kubernetes secure secure-install extensions screen platforms)
+repository=$PWD parts=(image cluster readme workers released access clocks fallback install disks space adopt kubernetes secure
+  secure-install extensions screen platforms)
 
 if [[ ${1-} == --inside ]]; then
   part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES

@@ -4,7 +4,8 @@
 
 pub mod admins;
 pub mod console_addresses;
-mod data_disks;
+pub mod data_disks;
+pub mod disk_wipe;
 pub mod encryption;
 pub mod entries;
 pub mod extensions;

@@ -126,7 +126,7 @@ fn target(machine: &Machine, progress: &Progress) -> Result<Disk, String> {
         Some(image) if *image != machine.version && progress.upload.is_none() => Err(format!(
             "waits for {image} of machine.install.image, which `musterctl apply-config` sends"
         )),
-        _ => install::choose_here(&config),
+        _ => install::choose_here(&config, progress.is_adopted),
     }
 }
 

@@ -72,7 +72,10 @@ pub(crate) fn carry_out(
             }
             progress.upload = (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
             // Without the cluster's settings, which may be what keeps it out of reach. A member gets them again, on trial.
-            let definition = MachineDefinition::new(node_file);
+            let mut definition = MachineDefinition::new(node_file);
+            // No disk keeps it out of reach, and without them a worker would start its pods on the system disk.
+            let before = MachineDefinition::stored().ok().filter(|_| is_member());
+            definition.cluster.disks = before.and_then(|before| before.cluster.disks);
             let outcome = check_apply(&progress, &definition)?;
             take_down(&name, caller)?;
             // After a failure it starts what it has.
@@ -180,7 +183,7 @@ fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<St
     check_new(&config)?;
     encryption::check(&config.install.recovery_keys)?;
     Ok(if is_live() {
-        format!("installs itself on {}, and reboots", install::choose_here(&config)?.summary())
+        format!("installs itself on {}, and reboots", install::choose_here(&config, true)?.summary())
     } else if is_member() {
         format!("starts again as {}", config.name)
     } else {
