@@ -61,6 +61,12 @@ pub struct Seed {
     /// The encryption of the configuration has begun, and is not complete.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_encrypting: bool,
+    /// The next boot repairs the file systems.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub must_check: bool,
+    /// The next boot deletes the images and containers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub must_delete_images: bool,
     /// Those of an encrypted configuration, so that a locked machine can be reached and recognized.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interfaces: Option<Vec<InterfaceConfig>>,
