@@ -2,10 +2,13 @@
 //! (docs/design/17-os.md). The program of this crate runs before and beside `musterd`. systemd does the work; this
 //! code decides and writes its files. Every function blocks, and every error is a message for the operator.
 
+pub mod backup;
 pub mod console_addresses;
 mod data_disks;
 pub mod encryption;
 pub mod entries;
+mod erasure;
+mod ext4;
 pub mod extensions;
 pub mod guard;
 pub mod hardware;
@@ -19,10 +22,12 @@ mod network;
 pub mod paths;
 pub mod platform;
 pub mod recovery;
+pub mod repair;
 pub mod run;
 pub mod secure_boot;
 pub mod seed;
 pub mod slot;
+pub mod space;
 pub mod stored;
 pub mod system_disk;
 pub mod tpm;

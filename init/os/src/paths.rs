@@ -18,6 +18,9 @@ pub const ESP: &str = "/boot";
 /// Mount point of the partition with `node.yaml`.
 pub const CONFIG: &str = "/config";
 
+/// Mount point of the partition with the state, images and volumes.
+pub const STATE: &str = "/var";
+
 /// Files of this boot.
 pub const RUN: &str = "/run/muster-os";
 

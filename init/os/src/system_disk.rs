@@ -1,18 +1,17 @@
 //! The disk that the machine has booted from: its slots, its file systems, and their erasure.
 
-use std::fs::File;
 use std::path::Path;
 
 use muster_boot::BootSlot;
-use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::encryption::{self, NewConfig};
+use crate::erasure::zero;
 use crate::hardware::{self, Disk, Partition};
 use crate::luks::{Binding, HEADER_BYTES, Volume};
-use crate::paths::{CONFIG, ESP, PARTITIONS};
+use crate::paths::{CONFIG, ESP, PARTITIONS, STATE};
 use crate::run::{Attempted as _, mount, read_text, run, settle};
 use crate::seed::{PRIVATE, Seed};
-use crate::{entries, stored};
+use crate::{entries, ext4, space, stored};
 
 /// Names in the partition table. deploy/os/root/usr/lib/muster-os/repart.d has them too.
 pub const ESP_PARTITION: &str = "muster-esp";
@@ -21,6 +20,9 @@ const SEED_PARTITION: &str = "muster-seed";
 const STATE_PARTITION: &str = "muster-var";
 
 const CONFIG_OPTIONS: &str = "nodev,nosuid,noexec";
+
+/// Bytes outside of all partitions that are worth a change of the table.
+const MIN_GROWTH: u64 = 64 << 20;
 
 /// Bytes of the smallest disk: all partitions, with 2 GiB for the state.
 pub const MIN_BYTES: u64 = 8_000_000_000;
@@ -123,16 +125,47 @@ impl SystemDisk {
         Self::find()
     }
 
-    pub fn mount_config(&self) -> Result<(), String> {
+    /// Grows the state's partition into a disk that has been enlarged. A LUKS volume takes its size when it is opened.
+    pub fn grow(&self) -> Result<Self, String> {
+        let used: u64 = self.disk.partitions.iter().map(|partition| partition.bytes).sum();
+        if self.disk.bytes < used + MIN_GROWTH {
+            return Ok(self.clone());
+        }
+        let options = ["--dry-run=no", "--include-partitions=var", "--discard=no", "--seed=random"];
+        let rest = ["--definitions", PARTITIONS, &self.disk.path];
+        let grown = run("systemd-repart", &[&options[..], &rest].concat());
+        settle();
+        grown.and_then(|_| Self::find())
+    }
+
+    /// `log` gets what a check has found.
+    pub fn mount_config(&self, log: impl Fn(&str)) -> Result<(), String> {
         if self.seed().is_encrypting {
             self.undo_encryption()?;
         }
-        mount_checked(&encryption::open_config(self.config_partition()?)?, CONFIG, CONFIG_OPTIONS)
+        let device = encryption::open_config(self.config_partition()?)?;
+        self.check(&device, log);
+        mount(&device, CONFIG, "ext4", CONFIG_OPTIONS)
     }
 
-    pub fn mount_state(&self) -> Result<(), String> {
+    /// `log` gets what a check has found, and the failures that do not stop the mount.
+    pub fn mount_state(&self, log: impl Fn(&str)) -> Result<(), String> {
         let device = encryption::open_state(&self.disk.partition(STATE_PARTITION)?.path)?;
-        mount_checked(&device, "/var", "defaults")
+        if self.check(&device, &log) {
+            ext4::grow(&device).unwrap_or_else(|why| log(&format!("cannot grow {STATE}: {why}")));
+            ext4::reserve(&device)
+                .unwrap_or_else(|why| log(&format!("cannot reserve space in {STATE}: {why}")));
+        }
+        mount(&device, STATE, "ext4", space::MOUNT_OPTIONS)
+    }
+
+    /// Returns true if a file system is sound. One with faults may still mount.
+    fn check(&self, device: &str, log: impl Fn(&str)) -> bool {
+        let checked = ext4::check(device, self.seed().must_check);
+        if let Ok(Some(text)) | Err(text) = &checked {
+            log(text);
+        }
+        checked.is_ok()
     }
 
     /// Encrypts the mounted configuration, with this `node.yaml`. The state follows when it is mounted next. A failure or a power cut leaves an
@@ -148,7 +181,7 @@ impl SystemDisk {
             mount(&device, CONFIG, "ext4", CONFIG_OPTIONS)
         });
         if let Err(why) = encrypted {
-            encryption::close().and_then(|()| self.mount_config())?;
+            encryption::close().and_then(|()| self.mount_config(|_| ()))?;
             return Err(format!("the disk cannot be encrypted: {why}"));
         }
         self.update_seed(|seed| seed.is_encrypting = false)
@@ -159,7 +192,7 @@ impl SystemDisk {
         self.update_seed(|seed| seed.is_encrypting = false)
     }
 
-    /// Overwrites the configuration and the state with zeros, which are not mounted. A power cut repeats it.
+    /// Erases the configuration and the state, which are not mounted. A power cut repeats it.
     pub fn erase(&self) -> Result<(), String> {
         encryption::close()?;
         self.update_seed(|seed| (seed.node_file, seed.must_erase) = (None, true))?;
@@ -180,9 +213,11 @@ impl SystemDisk {
     }
 }
 
-fn mount_checked(device: &str, point: &str, options: &str) -> Result<(), String> {
-    run("e2fsck", &["-p", device]).ok(); // as for the ESP
-    mount(device, point, "ext4", options)
+/// Returns the name of the EFI system partition and its fault, if the boot could not mount it.
+pub fn esp_problem() -> Option<(String, String)> {
+    let is_mounted = read_text("/proc/self/mounts").contains(&format!(" {ESP} vfat "));
+    let why = "it does not mount, so the node cannot be upgraded; its data is not affected; see `musterctl logs journal`";
+    (!is_mounted).then(|| (ESP_PARTITION.to_owned(), why.to_owned()))
 }
 
 /// Overwrites a disk, unless it has an encrypted node. Formatting would keep most of the keys of another system.
@@ -192,17 +227,6 @@ pub(crate) fn erase_unless_encrypted(disk: &Disk) -> Result<(), String> {
         return Ok(());
     }
     zero(&disk.path, disk.bytes).map(|()| settle())
-}
-
-/// Overwrites the first bytes of a device.
-fn zero(device: &str, bytes: u64) -> Result<(), String> {
-    let zeroed = File::options().write(true).open(device).and_then(|file| {
-        // The first is quick, and fails if the disk does not promise zeros afterwards.
-        let zero = |how| fallocate(&file, how | FallocateFlags::KEEP_SIZE, 0, bytes);
-        zero(FallocateFlags::PUNCH_HOLE).or_else(|_| zero(FallocateFlags::ZERO_RANGE))?;
-        file.sync_all()
-    });
-    zeroed.cannot(format!("erase {device}"))
 }
 
 pub(crate) fn check_size(disk: &Disk) -> Result<(), String> {

@@ -9,9 +9,10 @@ use muster_files::PRIVATE_MODE;
 use muster_os::paths::{CONFIG, LIVE};
 use muster_os::run::{mount, names_in, read_text, run, settle, write_file};
 use muster_os::seed::Seed;
+use muster_os::space::{StateRoom, keeper};
 use muster_os::stored::{MachineDefinition, admins, token_id};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{encryption, entries, extensions, guard, host, platform, tpm};
+use muster_os::{encryption, entries, extensions, guard, host, platform, repair, tpm};
 
 use crate::console::{log, show};
 use crate::machine::{
@@ -56,7 +57,12 @@ pub(crate) fn prepare() -> Result<(), String> {
         log(&why);
         write_file(run_file(file), why, PRIVATE_MODE)?;
     }
+    finish_repairs().unwrap_or_else(|why| log(&why));
     keep_journal();
+    // Before the journal moves to the disk, and before `musterd` needs room.
+    if StateRoom::read().is_some_and(StateRoom::is_low) {
+        keeper::adjust(log).unwrap_or_else(|why| log(&why));
+    }
     let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
     let host = config.map_or_else(|| disk_seed().host_while_locked(), |config| config.host);
     extensions::prepare(&host);
@@ -67,21 +73,42 @@ fn disk_seed() -> Seed {
     SystemDisk::find().map(|system| system.seed()).unwrap_or_default()
 }
 
+/// Carries out and ends the orders of the maintenance mode. The check was part of the mounts. A power cut repeats both.
+fn finish_repairs() -> Result<(), String> {
+    let Some(system) = SystemDisk::find().ok().filter(|_| !is_live()) else { return Ok(()) };
+    let Seed { must_check, must_delete_images, .. } = system.seed();
+    if encryption::is_locked() || !(must_check || must_delete_images) {
+        return Ok(());
+    }
+    let deleted = if must_delete_images { repair::delete_images() } else { Ok(()) };
+    system.update_seed(|seed| (seed.must_check, seed.must_delete_images) = (false, false))?;
+    deleted
+}
+
 /// Completes an encryption that has begun in this boot. Nothing uses the state yet.
 fn encrypt_state(system: &SystemDisk) -> Result<(), String> {
     if !encryption::is_state_pending() {
         return Ok(());
     }
     run("umount", &["/var"])?;
-    system.mount_state().or_else(|why| mount("tmpfs", "/var", "tmpfs", "mode=0755").and(Err(why)))
+    system
+        .mount_state(log)
+        .or_else(|why| mount("tmpfs", "/var", "tmpfs", "mode=0755").and(Err(why)))
 }
 
 fn open_config(system: SystemDisk) -> Result<SystemDisk, String> {
     let system = system.complete()?;
+    let system = system.grow().unwrap_or_else(|why| {
+        log(&format!("cannot grow the state partition: {why}"));
+        system
+    });
     if system.seed().must_erase {
         erase(&system)?;
     }
-    system.mount_config().map(|()| system)
+    if system.seed().must_check {
+        show("Muster OS checks and repairs its file systems.");
+    }
+    system.mount_config(log).map(|()| system)
 }
 
 fn open_disk() -> Result<SystemDisk, String> {
@@ -89,9 +116,10 @@ fn open_disk() -> Result<SystemDisk, String> {
     let system = open_config(found.clone());
     // A thief can write the ESP, so it is read only when the TPM unseals no more. A locked machine needs it too.
     tpm::end_unsealing()?;
-    found.mount_esp()?;
+    // Only upgrades and the counting of boots need it, so the node runs without.
+    found.mount_esp().unwrap_or_else(|why| log(&format!("cannot mount the EFI partition: {why}")));
     let system = system?;
-    system.mount_state()?;
+    system.mount_state(log)?;
     // `musterd` has left this order: daemon/src/membership/node_reset.rs.
     if let Ok(order) = fs::read_to_string(Path::new(DEFAULT_STATE_DIR).join("reset")) {
         let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
@@ -107,15 +135,15 @@ fn open_disk() -> Result<SystemDisk, String> {
         if order.starts_with("poweroff") {
             power("poweroff")?;
         }
-        system.mount_config()?;
-        system.mount_state()?;
+        system.mount_config(log)?;
+        system.mount_state(log)?;
     }
     guard::record_fallback(system.booted, now().into()).unwrap_or_else(|why| log(&why));
     Ok(system)
 }
 
 fn erase(system: &SystemDisk) -> Result<(), String> {
-    show("Muster OS erases its state and configuration. A hard disk may take hours.");
+    show("Muster OS erases its state and configuration. A disk without discard may take hours.");
     system.erase()
 }
 
