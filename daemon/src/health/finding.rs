@@ -31,6 +31,8 @@ impl From<String> for Finding {
 pub(crate) enum RuleOutcome {
     /// The condition holds if there is no finding.
     Checked(Vec<Finding>),
+    /// It does not hold, and that is a failure whatever its usual severity.
+    Failed(Vec<Finding>),
     /// It does not hold, and need not hold yet.
     NotDue(Finding),
     /// It could not be checked, for this reason.

@@ -173,8 +173,26 @@ pub(super) fn expiring(
     findings
 }
 
+/// Fails once a disk has nothing left. Those disks come first.
+pub(super) fn disk_space(of: &HealthInputs) -> RuleOutcome {
+    let (full, others): (Vec<_>, Vec<_>) = of.answering().partition(|node| {
+        node.resources.is_some_and(|sizes| sizes.disk_free < (sizes.disk / 100).min(64 << 20))
+    });
+    let others =
+        others.into_iter().filter_map(|node| Some(Finding::on(&node.name, filling_disk(node)?)));
+    if full.is_empty() {
+        return found(others);
+    }
+    let full = full.into_iter().map(|node| {
+        let finding =
+            Finding::on(&node.name, format!("{} has no space or no inodes left", node.name));
+        if node.os.is_some() { finding.with_next("os space ADDRESS") } else { finding }
+    });
+    RuleOutcome::Failed(full.chain(others).collect())
+}
+
 /// kubelet evicts pods below 15 %.
-pub(super) fn filling_disk(node: &wire::NodeStatusReply) -> Option<String> {
+fn filling_disk(node: &wire::NodeStatusReply) -> Option<String> {
     let Some(wire::NodeResources { disk, disk_free, .. }) = node.resources else {
         return Some(format!("{} cannot read the sizes of its disk and memory", node.name));
     };

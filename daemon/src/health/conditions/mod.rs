@@ -76,6 +76,7 @@ fn result(outcome: RuleOutcome, severity: Severity, next: &str) -> Option<wire::
             wire::Check { passed: true, ..Default::default() }
         }
         RuleOutcome::Checked(findings) => violated(&findings, severity, next),
+        RuleOutcome::Failed(findings) => violated(&findings, Severity::Failure, next),
         RuleOutcome::NotDue(finding) => violated(&[finding], Severity::Notice, next),
     })
 }

@@ -262,7 +262,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
         severity: Warning,
         cost: Status,
         next: "df -n all",
-        rule: |of| of.each_node(warnings::filling_disk),
+        rule: warnings::disk_space,
     },
     Condition {
         id: "disk-latency",

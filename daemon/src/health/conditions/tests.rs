@@ -321,6 +321,18 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
     }
 }
 
+#[test]
+fn a_filling_disk_warns_and_a_full_one_fails() {
+    let state = TestReplica::with_etcd(3).state;
+    for (mib, expected) in [(5_000, (true, false)), (500, (true, true)), (0, (false, false))] {
+        let sizes =
+            wire::NodeResources { disk: 10 << 30, disk_free: mib << 20, ..Default::default() };
+        let nodes = vec![wire::NodeStatusReply { resources: Some(sizes), ..Default::default() }];
+        let check = one(&HealthInputs { nodes, ..inputs(&state) }, "disk-space");
+        assert_eq!((check.passed, check.warning), expected, "{mib} MiB");
+    }
+}
+
 /// The bug: a worker could show every control-plane node as far behind.
 #[test]
 fn only_the_control_plane_has_a_log_to_compare() {

@@ -111,10 +111,12 @@ impl NodeCalls {
     ) -> Result<wire::NodeStatusReply, Status> {
         let system = rustix::system::sysinfo();
         let resources = rustix::fs::statvfs(&self.disruptions.paths.state_dir).ok().map(|disk| {
+            // Without inodes, no new file can use the free blocks. Some file systems count none.
+            let has_inodes = disk.f_favail >= (disk.f_files / 20).min(4096);
             wire::NodeResources {
                 memory: system.totalram.saturating_mul(system.mem_unit.into()),
                 disk: disk.f_blocks.saturating_mul(disk.f_frsize),
-                disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
+                disk_free: if has_inodes { disk.f_bavail.saturating_mul(disk.f_frsize) } else { 0 },
                 usage: muster_machine::usage().ok(),
             }
         });
