@@ -149,5 +149,6 @@ pub fn booted() -> (HostConfig, HostProblems) {
         serde_json::from_str(&read_text(Path::new(RUN).join(BOOTED))).unwrap_or_default();
     problems.extend(extensions::problems());
     problems.extend(encryption::problem());
+    problems.extend(crate::system_disk::esp_problem());
     (config, problems)
 }

@@ -8,6 +8,7 @@ mod machine;
 mod node_file;
 mod recovery;
 mod repair;
+mod space;
 
 use clap::Subcommand;
 
@@ -31,6 +32,8 @@ pub(crate) enum OsCommand {
     Unlock(recovery::Unlock),
     #[command(flatten)]
     Repair(repair::RepairCommand),
+    #[command(flatten)]
+    Space(space::SpaceCommand),
 }
 
 impl OsCommand {
@@ -51,6 +54,7 @@ impl OsCommand {
             Self::RecoveryKey(new) => new.run(out),
             Self::Unlock(unlock) => unlock.run(out),
             Self::Repair(repair) => repair.run(&context()?, out),
+            Self::Space(space) => space.run(&context()?, out),
         }
     }
 }

@@ -60,7 +60,7 @@ pub(crate) enum RepairCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Copy etcd's database from a stopped control-plane node; needs both an admin's key and --code
+    /// Copy etcd's database from a control-plane node, which is stopped meanwhile; needs both an admin's key and --code
     #[command(after_help = "Examples:\n  musterctl os backup 10.0.0.11 etcd.db --code")]
     Backup {
         #[command(flatten)]

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hardware::{Disk, Link};
+use crate::repair::RepairAction;
 
 /// Bytes of a message: `node.yaml` with JSON's escapes, or the end of a journal.
 const MAX_MESSAGE: usize = 2 << 20;
@@ -72,6 +73,8 @@ pub enum MaintenanceAction {
     Backup {
         snapshot: bool,
     },
+    /// Look at a full or damaged disk, or repair it.
+    Repair(RepairAction),
     /// Let the installed node consent to a new admin.
     RecoverAdmin {
         key: OperatorKey,
@@ -95,6 +98,7 @@ impl std::fmt::Debug for MaintenanceAction {
             Self::Reboot => "reboot",
             Self::Unblock => "unblock",
             Self::Backup { .. } => "backup",
+            Self::Repair(action) => return action.fmt(f),
             Self::RecoverAdmin { .. } => "recover-admin",
             Self::Unlock { .. } => "unlock",
         })

@@ -13,7 +13,7 @@ use muster_os::run::{
 };
 use muster_os::stored::{self, MachineDefinition, hardware_name, is_member, token_id};
 use muster_os::system_disk::SystemDisk;
-use muster_os::{encryption, entries, guard, hardware, host, install, platform};
+use muster_os::{encryption, entries, guard, hardware, host, install, platform, space};
 use muster_types::NodeName;
 
 use crate::console::{log, show};
@@ -50,6 +50,7 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(|| listeners::announce(&udp, &machine));
         scope.spawn(|| machine.system.as_ref().map(keep_entries));
         scope.spawn(consent_to_new_admin);
+        scope.spawn(|| space::keeper::watch(log));
         scope.spawn(|| machine.system.as_ref().map(recovery::keep_current));
         scope.spawn(|| follow_platform(&machine));
         let mut shown = (String::new(), started);
@@ -166,7 +167,10 @@ fn advance(machine: &Machine, elapsed: Duration) {
             let is_stuck = status.starts_with("has stopped")
                 || status.starts_with("waits for")
                 || progress.unready_since.is_some_and(|since| elapsed > since + UNREADY_LIMIT);
-            (status, is_stuck)
+            match space::problem() {
+                Some(why) => (format!("{status}; {why}"), true),
+                None => (status, is_stuck),
+            }
         }
     };
     drop(progress);
@@ -193,7 +197,7 @@ fn prepare(machine: &Machine, progress: &Progress, elapsed: Duration) -> Result<
     }
     if !storage.is_empty() {
         return Err(format!(
-            "has no usable state: {storage}; see `musterctl os logs` and `musterctl os wipe`"
+            "has no usable state: {storage}; see `musterctl os logs` and `musterctl os fsck`"
         ));
     }
     let definition = MachineDefinition::read();

@@ -8,10 +8,10 @@ use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::paths::STATUS;
-use muster_os::run::{Attempted as _, mount, names_in, read_text, remove_file, run, write_file};
+use muster_os::run::{Attempted as _, mount, remove_file, run, write_file};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
-use muster_os::{encryption, image, install};
+use muster_os::{backup, encryption, image, install};
 
 use crate::machine::{
     Machine, Phase, Progress, STORAGE_PROBLEM, check_new, hand_over, installed_disk, is_live,
@@ -80,7 +80,13 @@ pub(crate) fn carry_out(
             progress.phase = Phase::Preparing;
             Ok("starts its node".to_owned())
         }
-        MaintenanceAction::Backup { snapshot } => send_backup(snapshot, transfer),
+        MaintenanceAction::Backup { snapshot } => backup::send(snapshot, transfer),
+        MaintenanceAction::Repair(action) => {
+            let outcome = action.carry_out(machine.system.as_ref())?;
+            let reboot = action.reboot_reason().map(|why| Phase::MustReboot(why.to_owned()));
+            progress.phase = reboot.unwrap_or_else(|| progress.phase.clone());
+            Ok(outcome)
+        }
         MaintenanceAction::Unlock { passphrase } => {
             let outcome = recovery::unlock(machine, &passphrase)?;
             progress.phase = Phase::MustReboot("its disk is sealed again".to_owned());
@@ -116,7 +122,7 @@ fn check_removals(node_file: &str) -> Result<(), String> {
 
 fn apply(machine: &Machine, progress: &mut Progress, node_file: String) -> Result<String, String> {
     if run_file(STORAGE_PROBLEM).exists() {
-        return Err("its state is unusable; `musterctl os wipe` erases it".to_owned());
+        return Err("its state is unusable; `musterctl os fsck` repairs it, and `musterctl os wipe` erases it".to_owned());
     }
     if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
         return Err("it is about to reboot".to_owned());
@@ -160,38 +166,4 @@ fn receive_image(
         }
     }
     Ok(UPLOAD.into())
-}
-
-/// Returns the newest saved snapshot, or the newest database of etcd.
-fn open_backup(snapshot: bool) -> Result<(u64, File), String> {
-    if !snapshot && !read_text(STATUS).starts_with("has stopped") {
-        return Err(
-            "its etcd may be writing; use `musterctl etcd snapshot`, or --snapshot".to_owned()
-        );
-    }
-    let directory = Path::new(DEFAULT_STATE_DIR).join(if snapshot { "snapshots" } else { "etcd" });
-    let files = names_in(&directory).into_iter().filter_map(|name| {
-        let path = directory.join(name);
-        if snapshot {
-            path.extension().is_some_and(|ending| ending == "db").then_some(path)
-        } else {
-            Some(path.join("member/snap/db"))
-        }
-    });
-    let opened = files.filter_map(|path| {
-        let file = File::open(path).ok()?;
-        let about = file.metadata().ok()?;
-        Some((about.modified().ok()?, about.len(), file))
-    });
-    let newest = opened.max_by_key(|(modified, ..)| *modified).map(|(_, size, file)| (size, file));
-    newest.ok_or_else(|| format!("it has nothing of etcd in {}", directory.display()))
-}
-
-fn send_backup(snapshot: bool, to: &mut dyn Transfer) -> Result<String, String> {
-    let opened = open_backup(snapshot);
-    to.write_all(&opened.as_ref().map_or(0, |(size, _)| *size).to_be_bytes())
-        .cannot("send the backup")?;
-    let (size, file) = opened?;
-    io::copy(&mut file.take(size), to).cannot("send the backup")?;
-    Ok(format!("has sent {size} bytes, which `musterctl etcd restore` takes"))
 }
