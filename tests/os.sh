@@ -8,6 +8,7 @@
 #   fallback     images that are refused or do not boot, a power cut while a slot is written, rollback, a damaged slot
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
+#   space        a full or damaged state partition: its reserve, its repairs, backups, growth, and a reset by discard
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
 #   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
 #   secure-install   the same from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset
@@ -23,7 +24,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms)
+repository=$PWD parts=(image cluster fallback install adopt space kubernetes secure secure-install extensions platforms)
 
 if [[ ${1-} == --inside ]]; then
   part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES
@@ -38,7 +39,7 @@ if [[ ${1-} == --inside ]]; then
 fi
 
 (($#)) || set -- "${parts[@]}"
-for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,18s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,19s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
 deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm \
   binutils qemu-utils xz-utils nftables cryptsetup-bin age efitools mtools python3-cryptography python3-importlib-resources
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then

@@ -33,7 +33,7 @@ images_of() {
       deploy/kubernetes/prepare.sh
       image full 1 --formats raw --components target/kubernetes
       ;;&
-    secure | secure-install | platforms)
+    secure | secure-install | platforms | space)
       for name in owner other; do [[ -d $MUSTER_OS_IMAGES/$name ]] || deploy/os/keys.sh "$MUSTER_OS_IMAGES/$name" >/dev/null; done
       signed=(--secure-boot "$MUSTER_OS_IMAGES/owner")
       [[ -e $MUSTER_OS_IMAGES/open-iscsi.raw ]] || deploy/os/extension.sh open-iscsi "${signed[@]}" --out "$MUSTER_OS_IMAGES" >/dev/null
@@ -50,7 +50,7 @@ images_of() {
       ;;
     extensions) extension_images ;;
     image) small again 1 ;;&
-    image | cluster | fallback | install | adopt | platforms | secure-install) small first 1 --formats raw,iso,pxe ;;&
+    image | cluster | fallback | install | adopt | platforms | secure-install | space) small first 1 --formats raw,iso,pxe ;;&
     cluster | fallback | adopt) small second 2 ;;&
     fallback)
       broken panics 3 rdinit=/none
