@@ -12,6 +12,7 @@
 #   install      from a USB stick, with a power cut; the recovery of an admin from a CD
 #   disks        a forgotten medium; data disks that are old, moved, missing or late; `wipe disk`
 #   adopt        maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration
+#   space        a full or damaged state partition: its reserve, its repairs, backups, growth, and a reset by discard
 #   kubernetes   a configuration volume, no DHCP, a further disk, and a pod behind a Service
 #   secure       Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx
 #   secure-install   the same from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset

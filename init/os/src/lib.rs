@@ -3,11 +3,14 @@
 //! code decides and writes its files. Every function blocks, and every error is a message for the operator.
 
 pub mod admins;
+pub mod backup;
 pub mod console_addresses;
 pub mod data_disks;
 pub mod disk_wipe;
 pub mod encryption;
 pub mod entries;
+mod erasure;
+mod ext4;
 pub mod extensions;
 pub mod guard;
 pub mod hardware;
@@ -21,11 +24,13 @@ pub mod network;
 pub mod paths;
 pub mod platform;
 pub mod recovery;
+pub mod repair;
 pub mod report;
 pub mod run;
 pub mod secure_boot;
 pub mod seed;
 pub mod slot;
+pub mod space;
 pub mod status;
 pub mod stored;
 pub mod system_disk;

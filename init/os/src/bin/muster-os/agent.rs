@@ -7,6 +7,7 @@ use muster_files::PRIVATE_MODE;
 use muster_os::platform;
 use muster_os::report;
 use muster_os::run::{read_text, remove_file, run as run_program, write_file};
+use muster_os::space::keeper;
 use muster_os::status::Status;
 use muster_os::stored;
 
@@ -33,6 +34,7 @@ pub(crate) fn run() -> Result<(), String> {
         scope.spawn(|| listeners::announce(&udp, &machine));
         scope.spawn(|| machine.system.as_ref().map(boot_entries::keep_current));
         scope.spawn(consent_to_new_admin);
+        scope.spawn(|| keeper::watch(log));
         scope.spawn(|| machine.system.as_ref().map(recovery::keep_current));
         scope.spawn(|| follow_platform(&machine));
         let mut observer = Observer::new();

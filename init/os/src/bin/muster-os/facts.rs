@@ -9,7 +9,7 @@ use muster_os::run::{names_in, read_optional, read_text};
 use muster_os::seed::{self, Seed};
 use muster_os::status::{StateCode, Status};
 use muster_os::stored::{MachineDefinition, hardware_name, is_member};
-use muster_os::{admins, encryption, entries, guard, install, platform};
+use muster_os::{admins, encryption, entries, guard, install, platform, space};
 
 use crate::machine::{
     CONFIG_PROBLEM, Machine, Progress, STORAGE_PROBLEM, check_new, installed_disk, is_live,
@@ -36,6 +36,7 @@ impl Observer {
         let daemon =
             Status::of_daemon().unwrap_or_else(|why| Some(Status::new(StateCode::Failed, why)));
         let mut facts = Facts { elapsed: self.started.elapsed(), daemon, ..Facts::default() };
+        facts.space_problem = space::problem();
         if !matches!(progress.phase, Phase::Preparing | Phase::Hindered(_)) {
             return facts;
         }

@@ -10,11 +10,10 @@ use muster_os::maintenance::access::Caller;
 use muster_os::maintenance::clearance::{ActionRecord, Clearance};
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::paths::STATUS;
-use muster_os::run::{Attempted as _, mount, names_in, remove_file, run, write_file};
-use muster_os::status::{StateCode, Status};
+use muster_os::run::{Attempted as _, mount, remove_file, run, write_file};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
-use muster_os::{encryption, image, install};
+use muster_os::{backup, encryption, image, install};
 use muster_types::UnixMillis;
 
 use crate::console::log;
@@ -124,8 +123,16 @@ pub(crate) fn carry_out(
             Ok("starts its node".to_owned())
         }
         MaintenanceAction::Backup { snapshot } => {
-            clear(&name, caller, false)?;
-            send_backup(snapshot, transfer)
+            // The database is copied while `musterd` is stopped.
+            backup::send(snapshot, transfer, || clear(&name, caller, !snapshot))
+        }
+        MaintenanceAction::Repair(action) => {
+            clear(&name, caller, action.reboot_reason().is_some())?;
+            let outcome = action.carry_out(machine.system.as_ref())?;
+            if let Some(why) = action.reboot_reason() {
+                progress.phase = Phase::MustReboot(why.to_owned());
+            }
+            Ok(outcome)
         }
         MaintenanceAction::Unlock { passphrase } => {
             let outcome = recovery::unlock(machine, &passphrase)?;
@@ -174,7 +181,7 @@ fn check_removals(node_file: &str) -> Result<(), String> {
 /// Checks all that can be known before anything is written. Returns what the machine will do.
 fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<String, String> {
     if run_file(STORAGE_PROBLEM).exists() {
-        return Err("its state is unusable; `musterctl os wipe` erases it".to_owned());
+        return Err("its state is unusable; `musterctl os fsck` repairs it, and `musterctl os wipe` erases it".to_owned());
     }
     if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
         return Err("it is about to reboot".to_owned());
@@ -209,38 +216,4 @@ fn receive_image(
         }
     }
     Ok(UPLOAD.into())
-}
-
-/// Returns the newest saved snapshot, or the newest database of etcd.
-fn open_backup(snapshot: bool) -> Result<(u64, File), String> {
-    if !snapshot && Status::of_daemon()?.is_none_or(|status| status.code != StateCode::Stopped) {
-        return Err(
-            "its etcd may be writing; use `musterctl etcd snapshot`, or --snapshot".to_owned()
-        );
-    }
-    let directory = Path::new(DEFAULT_STATE_DIR).join(if snapshot { "snapshots" } else { "etcd" });
-    let files = names_in(&directory).into_iter().filter_map(|name| {
-        let path = directory.join(name);
-        if snapshot {
-            path.extension().is_some_and(|ending| ending == "db").then_some(path)
-        } else {
-            Some(path.join("member/snap/db"))
-        }
-    });
-    let opened = files.filter_map(|path| {
-        let file = File::open(path).ok()?;
-        let about = file.metadata().ok()?;
-        Some((about.modified().ok()?, about.len(), file))
-    });
-    let newest = opened.max_by_key(|(modified, ..)| *modified).map(|(_, size, file)| (size, file));
-    newest.ok_or_else(|| format!("it has nothing of etcd in {}", directory.display()))
-}
-
-fn send_backup(snapshot: bool, to: &mut dyn Transfer) -> Result<String, String> {
-    let opened = open_backup(snapshot);
-    to.write_all(&opened.as_ref().map_or(0, |(size, _)| *size).to_be_bytes())
-        .cannot("send the backup")?;
-    let (size, file) = opened?;
-    io::copy(&mut file.take(size), to).cannot("send the backup")?;
-    Ok(format!("has sent {size} bytes, which `musterctl etcd restore` takes"))
 }

@@ -52,6 +52,8 @@ pub(crate) struct Facts {
     /// `None` until `musterd` has spoken.
     pub(crate) daemon: Option<Status>,
     pub(crate) storage: Storage,
+    /// What the state partition lacks, if it is full.
+    pub(crate) space_problem: Option<String>,
     /// What the platform makes the machine wait for.
     pub(crate) platform: Option<String>,
     pub(crate) config: Config,
@@ -189,7 +191,15 @@ fn follow_daemon(unready_since: Option<Duration>, facts: &Facts) -> Step {
         }
         _ => true,
     };
-    Step::Wait { phase: Phase::Started { unready_since }, status, is_in_maintenance }
+    let phase = Phase::Started { unready_since };
+    match &facts.space_problem {
+        // The node may stay ready on its reserve, but no pod can start to make room.
+        Some(why) => {
+            let status = Status::new(status.code, format!("{}; {why}", status.text));
+            Step::Wait { phase, status, is_in_maintenance: true }
+        }
+        None => Step::Wait { phase, status, is_in_maintenance },
+    }
 }
 
 /// Returns the next effect on the way to a running `musterd`, or what the machine waits for.
@@ -203,7 +213,7 @@ fn prepare(facts: &Facts) -> Result<Effect, Status> {
         }
         Storage::Unusable(why) => {
             let text = format!(
-                "has no usable state: {why}; see `musterctl os logs` and `musterctl os wipe`"
+                "has no usable state: {why}; see `musterctl os logs` and `musterctl os fsck`"
             );
             return Err(Status::new(StateCode::UnusableState, text));
         }
