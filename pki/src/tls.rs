@@ -32,6 +32,7 @@ pub use self::client::{hello_client_config, node_client_config};
 pub use self::maintenance::{maintenance_client_config, maintenance_server_config};
 pub use self::operator::{
     ALPN_OPERATOR, ServerCertificate, operator_client_config, operator_server_config,
+    undated_operator_client_config,
 };
 pub use self::server::quic_server_config;
 pub use self::verifier::{MAX_CHAIN, PeerError};

@@ -269,7 +269,6 @@ impl Command {
             | Self::Services(_)
             | Self::Service(_)
             | Self::Logs(_)
-            | Self::Machine(_)
             | Self::Files(_)
             | Self::Probe(_)
             | Self::Version(_)
@@ -279,6 +278,7 @@ impl Command {
             | Self::UpgradeKubernetes(_)
             | Self::Events(_) => true,
             Self::Pki(pki) => matches!(pki, PkiCommand::Show),
+            Self::Machine(machine) => machine.takes_node(),
             Self::Config(config) => config.takes_node(),
             Self::Etcd(etcd) => etcd.takes_node(),
             Self::Upgrade(upgrade) => upgrade.takes_node(),

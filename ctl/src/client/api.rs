@@ -19,7 +19,7 @@ use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
 use super::stagger::first_success;
 use super::{bootstrap, trust};
-use crate::context::{ClusterContext, ContextError};
+use crate::context::{ClusterContext, ContextError, TrustAnchor};
 
 /// Default timeout of one call; `--timeout` overrides it.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +46,8 @@ pub(crate) struct ApiClient {
     is_unconfirmed: bool,
     /// Shared by the attempts of the last call, so that a change takes effect once.
     request_id: u64,
+    /// Accepts certificates of any date, to reach a cluster whose time is wrong.
+    pub(crate) ignores_dates: bool,
 }
 
 impl ApiClient {
@@ -64,6 +66,7 @@ impl ApiClient {
             session: None,
             is_unconfirmed: false,
             request_id: 0,
+            ignores_dates: false,
         }
     }
 
@@ -84,6 +87,7 @@ impl ApiClient {
             session,
             is_unconfirmed: false,
             request_id: 0,
+            ignores_dates: false,
         })
     }
 
@@ -341,6 +345,7 @@ impl ApiClient {
             }
         }
         let Some(anchor) = self.context.anchor()? else { return Err(CallError::NoEndpoint) };
+        let anchor = TrustAnchor { ignores_dates: self.ignores_dates, ..anchor };
         let mut opened = first_success(endpoints, attempts, deadline, async |endpoint| {
             let mut opened = Session::open(endpoint, &identity, &anchor, deadline).await;
             if let Err(attempt) = &mut opened {
@@ -349,7 +354,9 @@ impl ApiClient {
             opened
         })
         .await;
-        if let Some(session) = opened.as_mut().filter(|session| session.has_cross_certificate) {
+        if let Some(session) =
+            opened.as_mut().filter(|session| session.has_cross_certificate && !anchor.ignores_dates)
+        {
             let followed = Box::pin(trust::follow_rotation(session, &self.context, &anchor));
             timeout_at(deadline, followed).await.ok();
         }

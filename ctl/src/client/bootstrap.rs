@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_messages::hello::candidate::State;
-use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole, Peer};
+use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole, Peer, Permit};
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
+use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
 use muster_transport::endpoint::{ClusterTrust, Endpoint, EndpointOptions};
-use muster_transport::hello::ProveError;
+use muster_transport::hello::{ProveError, signed_time};
 use muster_types::ClusterId;
 use muster_types::error::chain;
 use muster_types::text::sanitize;
@@ -133,8 +134,9 @@ async fn ask_all(
     };
     // Any key will do: the token is proved, not the operator's key.
     let identity = Arc::new(IdentityKey::generate());
-    let query =
-        Query { identity, token, request: AnchorRequest { permit }, has_cluster: Cell::new(false) };
+    // A command that needs the key reports a problem with it.
+    let admin = context.identity().ok();
+    let query = Query { identity, token, permit, admin, has_cluster: Cell::new(false) };
     let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
     let ask = async |endpoint: String| {
         let outcome = timeout_at(deadline, query_node(&endpoint, &query, deadline)).await;
@@ -186,7 +188,9 @@ async fn ask_all(
 struct Query<'a> {
     identity: Arc<IdentityKey>,
     token: &'a Token,
-    request: AnchorRequest,
+    permit: Option<Permit>,
+    /// Signs this workstation's time.
+    admin: Option<OperatorIdentity>,
     /// Set by a node that proves that the token's cluster exists.
     has_cluster: Cell<bool>,
 }
@@ -266,7 +270,10 @@ async fn query_address(
         ProveError::Impostor { .. } => QueryError::Failed(AttemptFailureKind::Rejected, chain(&error)),
         ProveError::Undecided { .. } | ProveError::Claimed { .. } | ProveError::Failed { .. } => failed(chain(&error)),
     })?;
-    let reply = session.client().anchor(query.request.clone()).await;
+    let sign = |admin| signed_time::sign(clock::now().into(), &query.identity.public_key(), admin);
+    let request =
+        AnchorRequest { permit: query.permit.clone(), time: query.admin.as_ref().map(sign) };
+    let reply = session.client().anchor(request).await;
     let reply = reply.map_err(|status| failed(status.message().to_owned()))?;
     parse_reply(endpoint, reply.into_inner()).map_err(failed)
 }
@@ -299,7 +306,7 @@ fn parse_reply(endpoint: &str, reply: AnchorReply) -> Result<BootstrapReply, Str
     }
     let cluster_id = ClusterId::try_from(cluster_id.as_slice()).map_err(|e| e.to_string())?;
     let authorities = TrustBundle::from_der(machine_authorities).map_err(|e| chain(&e))?;
-    Ok(BootstrapReply::Cluster(TrustAnchor { cluster_id, authorities }))
+    Ok(BootstrapReply::Cluster(TrustAnchor { cluster_id, authorities, ignores_dates: false }))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use muster_pki::leaf::CONTROL_PLANE_NAME;
 use muster_pki::operator::OperatorIdentity;
-use muster_pki::tls::operator_client_config;
+use muster_pki::tls::{operator_client_config, undated_operator_client_config};
 use muster_services::operator::operator_client::OperatorClient;
 use muster_types::error::chain;
 use muster_types::limits::MAX_OPERATOR_REPLY;
@@ -136,7 +136,9 @@ async fn connect(
         .map_err(|_| SessionError::Failed(format!("connect to TCP {address}: no answer in time")))?
         .map_err(|error| failed("connect to", error))?;
     stream.set_nodelay(true).map_err(|error| failed("set up", error))?;
-    let config = operator_client_config(identity.self_signed(clock::now()), &anchor.authorities);
+    let configure =
+        if anchor.ignores_dates { undated_operator_client_config } else { operator_client_config };
+    let config = configure(identity.self_signed(clock::now()), &anchor.authorities);
     let name = ServerName::try_from(CONTROL_PLANE_NAME).expect("a constant DNS name");
     timeout_at(deadline, TlsConnector::from(Arc::new(config)).connect(name, stream))
         .await
@@ -166,7 +168,8 @@ fn classify_handshake_error(address: SocketAddr, error: &io::Error) -> SessionEr
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
         )) => SessionError::Failed(format!(
             "{address} shows a certificate that is not valid at this time ({error}); compare the \
-             clocks of both machines, or it is another cluster's"
+             clocks of both machines (`musterctl time set` corrects a cluster of Muster OS), or it is \
+             another cluster's"
         )),
         Some(rustls::Error::InvalidCertificate(_)) => SessionError::Untrusted(format!(
             "{address} shows a certificate that is not from a control-plane node of this context's \
@@ -364,7 +367,7 @@ mod tests {
         let authority =
             Authority::create(AuthorityKind::Machine, "demo", &cluster_id, clock::now());
         let authorities = TrustBundle::new(vec![authority.certificate().clone()]).unwrap();
-        let anchor = TrustAnchor { cluster_id, authorities };
+        let anchor = TrustAnchor { cluster_id, authorities, ignores_dates: false };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mute = listener.local_addr().unwrap();
         let closing = async {

@@ -193,6 +193,8 @@ pub(crate) struct ClusterContext {
 pub(crate) struct TrustAnchor {
     pub(crate) cluster_id: ClusterId,
     pub(crate) authorities: TrustBundle,
+    /// A node's certificate may be of any date.
+    pub(crate) ignores_dates: bool,
 }
 
 impl ClusterContext {
@@ -264,7 +266,7 @@ impl ClusterContext {
         let path = self.directory.join(AUTHORITIES);
         let authorities = TrustBundle::from_pem(&files::read(&path, MAX)?)
             .map_err(|source| ContextError::TrustAnchor { path, source })?;
-        Ok(Some(TrustAnchor { cluster_id, authorities }))
+        Ok(Some(TrustAnchor { cluster_id, authorities, ignores_dates: false }))
     }
 
     /// Saves the trust anchor and the operator's certificate, and deletes the token. Only the context that

@@ -15,5 +15,6 @@ mod rollouts;
 pub(crate) mod running_releases;
 mod secrets;
 pub mod status;
+mod time_sources;
 mod traffic;
 pub(crate) mod warnings;

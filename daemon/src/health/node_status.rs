@@ -31,10 +31,10 @@ use crate::health::status::{
     ReleaseStatus, SnapshotStatus, StatusReader, UnitCertificate,
 };
 use crate::membership::instances::CallerInstances;
-use crate::process::clock;
 use crate::process::service_status::{self, ServiceStatus};
 use crate::process::tick::next_tick;
 use crate::process::version::VERSION;
+use crate::process::{clock, clock_control};
 
 /// Interval at which the status of the systemd service is compared. People read it.
 const SERVICE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -138,9 +138,8 @@ impl NodeStatusProvider {
 
     /// Returns the status as it is in memory. Makes no call.
     pub(crate) fn reply(&self) -> wire::NodeStatusReply {
-        let inputs = self.readiness_inputs();
+        let (inputs, now) = (self.readiness_inputs(), Instant::now().into_std());
         let waiting_for = waiting_for(&inputs);
-        let now = Instant::now().into_std();
         let other_clusters = inputs.node.other_clusters.recent(now);
         let other_clusters = other_clusters.map(|(id, last)| other_cluster(*id, last)).collect();
         let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
@@ -194,6 +193,7 @@ impl NodeStatusProvider {
             units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
             clock_ms: clock::now_millis().as_millis(),
             clock_offset_ms: 0,
+            time_source: clock_control::source().into(),
             leaves: self.leaves(operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
             other_clusters,
             port_probes: Vec::new(),

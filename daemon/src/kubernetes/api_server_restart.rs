@@ -18,6 +18,7 @@ use tracing::info;
 
 use crate::health::status::{StatusReader, StatusWriter};
 use crate::process::clock;
+use crate::process::clock_steps::ClockStepDetector;
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -116,8 +117,9 @@ async fn follow_etcd(server: &SupervisedUnit, status: &StatusReader) {
 }
 
 async fn renew_certificate(server: &SupervisedUnit, status: &StatusReader) {
+    let steps = ClockStepDetector::watch();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        steps.pause(CHECK_INTERVAL).await;
         let Some((started, group)) = server.running_since().zip(status.group()) else { continue };
         let rank = group.state().control_plane_ids().range(..group.me()).count();
         if is_due(started, rank, clock::now()) {

@@ -18,7 +18,9 @@ pub(crate) mod policy_pods;
 mod revoked;
 mod saved_spec;
 mod secondary_address;
+pub(crate) mod shutdown;
 mod source;
+mod token_refresh;
 mod unit;
 pub mod warm_up;
 
@@ -322,6 +324,9 @@ impl KubernetesController {
             orders: self.node_calls.orders.clone(),
         };
         tasks.spawn("pod-network", pod_network.run());
+        if muster_os::paths::is_muster_os() {
+            tasks.spawn("pod-tokens", token_refresh::run(self.node_calls.orders.clone()));
+        }
         if let Some(group) = status.reader().group() {
             let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
             let uploads = self.node_calls.releases.store().clone();

@@ -312,7 +312,7 @@ impl MembershipCheck {
         if peer == self.me || self.group().is_some_and(|group| group.state().is_removed(&peer)) {
             return None;
         }
-        let reply = match session.client().renew(RenewRequest {}).await {
+        let reply = match session.client().renew(RenewRequest::default()).await {
             Ok(reply) => reply.into_inner(),
             Err(status) => {
                 debug!(%address, %status, "a peer did not answer the membership check");
@@ -395,8 +395,7 @@ fn clock_problem(own: UnixMillis, of_member: UnixMillis) -> String {
     let side = if own < of_member { "behind" } else { "ahead of" };
     format!(
         "the right time: this machine's clock is {hours} h {side} that of a control-plane node; set it \
-         with `date` or NTP \
-         (Muster OS: machine.time.servers, or the firmware's clock)"
+         with `date` or NTP (Muster OS corrects it by itself)"
     )
 }
 

@@ -1,6 +1,7 @@
 //! Membership of this node, and its view of the other members.
 
 pub mod check;
+pub(crate) mod clock_follower;
 pub mod cluster_view;
 pub mod convert;
 pub mod directory;

@@ -26,6 +26,7 @@ use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, re
 use crate::api::node::NodeService;
 use crate::health::node_status::NodeStatusProvider;
 use crate::health::status::{StatusReader, StatusWriter};
+use crate::kubernetes::shutdown;
 use crate::machine::calls::NodeCalls;
 use crate::membership::node_reset;
 use crate::membership::own_addresses::AddressWatcher;
@@ -57,7 +58,7 @@ pub struct Daemon {
     fatal: mpsc::Receiver<FatalError>,
     /// True once a rollout restarts the node.
     restart: watch::Receiver<bool>,
-    status: StatusReader,
+    calls: Arc<NodeCalls>,
     /// Keeps the state directory locked until all tasks of this node have ended.
     _lock: Arc<StateDir>,
 }
@@ -85,8 +86,11 @@ impl Daemon {
             Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
         };
         info!("stopping");
-        if let Some(group) = self.status.group().filter(|_| outcome.is_ok()) {
-            group.hand_over_before_stop().await;
+        if outcome.is_ok() {
+            Box::pin(shutdown::stop_pods(&self.calls)).await;
+            if let Some(group) = self.calls.status.status.group() {
+                group.hand_over_before_stop().await;
+            }
         }
         self.stop.cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.drain()).await.is_err() {
@@ -147,6 +151,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         status: status.clone(),
         token: prepared.token.token.clone(),
         deleted_token: Some(prepared.token.id.clone()).filter(|id| id != prepared.token.token.id()),
+        admins: muster_os::stored::admins(config),
         formation: formation.clone(),
         trust: trust_store.trust(),
         birth_fields: prepared.birth_fields(),
@@ -159,7 +164,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     let (quic, calls) = (quic.with_rejections(rejections), service(node_server(&node_calls)));
     endpoint_tasks.spawn("endpoint", quic.run(hello_service, calls, stop_endpoint.clone()));
 
-    let (lock, writer, status) = (Arc::clone(&prepared.state), status.clone(), status.reader());
+    let (lock, calls) = (Arc::clone(&prepared.state), Arc::clone(&node_calls));
     let member = MemberRuntime {
         prepared,
         endpoint,
@@ -167,13 +172,13 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         trust_store,
         sources,
         formation,
-        status: writer,
+        status,
         node_calls,
         hello: hello_handler,
         warm_up: TaskTracker::new(),
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
-    Ok(Daemon { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, status, _lock: lock })
+    Ok(Daemon { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, calls, _lock: lock })
 }
 
 /// Creates the calls about this node, and the order to restart `musterd`.
@@ -309,8 +314,12 @@ fn formation(
         answered: sources.answered(),
         first_lookup: sources.first_lookup(),
     };
-    muster_formation::prepare(settings, store, network, discovery)
-        .map_err(|error| FatalError::start("read this node's promises", error))
+    let (handle, mut task) = muster_formation::prepare(settings, store, network, discovery)
+        .map_err(|error| FatalError::start("read this node's promises", error))?;
+    if muster_os::paths::is_muster_os() {
+        task.follow_cluster_time();
+    }
+    Ok((handle, task))
 }
 
 /// Runs formation. Only an error stops the node.

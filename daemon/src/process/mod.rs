@@ -3,6 +3,7 @@
 pub mod allocator;
 pub mod args;
 pub mod clock;
+pub(crate) mod clock_control;
 #[cfg(test)]
 mod clock_recovery;
 pub(crate) mod clock_steps;
@@ -12,6 +13,7 @@ pub mod log_output;
 pub mod open_files;
 pub mod restart;
 pub(crate) mod service_status;
+pub(crate) mod systemd;
 pub mod tasks;
 pub mod throttle;
 pub(crate) mod tick;

@@ -171,7 +171,7 @@ macro_rules! call_hello {
             "Greet" => client.greet(within(LIMIT, GreetRequest::default())).await.map(drop),
             "Birth" => client.birth(within(LIMIT, BirthRequest::default())).await.map(drop),
             "Join" => client.join(within(LIMIT, JoinRequest::default())).await.map(drop),
-            "Renew" => client.renew(within(LIMIT, RenewRequest {})).await.map(drop),
+            "Renew" => client.renew(within(LIMIT, RenewRequest::default())).await.map(drop),
             "Anchor" => client.anchor(within(LIMIT, AnchorRequest::default())).await.map(drop),
             other => panic!("{other} is not called yet"),
         };

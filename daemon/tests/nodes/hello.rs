@@ -181,7 +181,7 @@ async fn a_node_without_its_group_honours_no_token_and_renews_no_certificate() -
     lab.group(target).propose(Command::Remove(remove)).await?.into_result()?;
 
     let renew = async || -> anyhow::Result<Reason> {
-        let reply = dial(&lab, 4, cut).await?.client().renew(RenewRequest {}).await?;
+        let reply = dial(&lab, 4, cut).await?.client().renew(RenewRequest::default()).await?;
         Ok(match reply.into_inner().outcome.unwrap() {
             renew_reply::Outcome::Refused(refusal) => refusal.reason(),
             renew_reply::Outcome::Renewed(_) => Reason::Unspecified,
@@ -378,7 +378,7 @@ async fn renewal_is_for_members_reports_removal_and_reveals_nothing_to_strangers
     lab.admit(4).await;
     let renew = async |at: usize, target: usize| -> anyhow::Result<renew_reply::Outcome> {
         let session = dial(&lab, at, target).await?;
-        Ok(session.client().renew(RenewRequest {}).await?.into_inner().outcome.unwrap())
+        Ok(session.client().renew(RenewRequest::default()).await?.into_inner().outcome.unwrap())
     };
     for at in 0..3 {
         lab.group(at).catch_up().await?;

@@ -50,7 +50,7 @@ async fn among_ten_thousand_a_worker_renews_and_receives_only_the_changes() -> a
     println!("a join: {} bytes instead of {}", delta.encoded_len(), whole.encoded_len());
 
     let session = worker.endpoint().dial_hello(founder.plan.address).await?;
-    let outcome = session.client().renew(RenewRequest {}).await?.into_inner().outcome;
+    let outcome = session.client().renew(RenewRequest::default()).await?.into_inner().outcome;
     assert!(matches!(outcome, Some(renew_reply::Outcome::Renewed(_))), "{outcome:?}");
     start_largest_rollout(&lab).await;
     Ok(())

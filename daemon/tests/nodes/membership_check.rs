@@ -48,7 +48,7 @@ async fn a_worker_stores_the_timeline_with_the_survivors() -> anyhow::Result<()>
     lab.admit(2).await;
     let worker = &lab.nodes[2];
     let session = worker.endpoint().dial_hello(lab.nodes[0].plan.address).await?;
-    let reply = session.client().renew(RenewRequest {}).await?.into_inner();
+    let reply = session.client().renew(RenewRequest::default()).await?.into_inner();
     let Some(renew_reply::Outcome::Renewed(admitted)) = reply.outcome else { panic!("{reply:?}") };
     let before = NodeMembership::from_admission(&admitted, Role::Worker)?;
     assert!(before.directory().contains_key(&lab.id(1)));

@@ -1,7 +1,8 @@
-//! Calls about images to the container runtime, by gRPC.
+//! Calls about images and containers to the container runtime, by gRPC.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,8 +13,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-pub(crate) use self::generated::cri::Image;
 use self::generated::cri::image_service_client::ImageServiceClient;
+use self::generated::cri::runtime_service_client::RuntimeServiceClient;
+pub(crate) use self::generated::cri::{Container, Image};
 use self::generated::{containerd, cri};
 use crate::host::CONTAINERD_SOCKET;
 use crate::registry_logins::RegistryLogin;
@@ -21,6 +23,7 @@ use crate::registry_logins::RegistryLogin;
 mod generated {
     #![allow(
         clippy::pedantic,
+        clippy::enum_variant_names,
         clippy::allow_attributes_without_reason,
         clippy::clone_on_ref_ptr,
         missing_debug_implementations,
@@ -116,6 +119,51 @@ impl ImageClient {
             (sanitize(&image.name), sanitize(&image.target.unwrap_or_default().digest))
         };
         Ok(reply.images.into_iter().map(entry).collect())
+    }
+}
+
+/// A connection to a runtime, for its containers.
+#[derive(Debug)]
+pub(crate) struct ContainerClient(Channel);
+
+impl ContainerClient {
+    pub(crate) async fn connect(socket: &str) -> io::Result<Self> {
+        ImageClient::connect(socket).await.map(|client| Self(client.0))
+    }
+
+    fn cri(&self) -> RuntimeServiceClient<Channel> {
+        RuntimeServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_REPLY)
+    }
+
+    pub(crate) async fn running(&self) -> io::Result<Vec<Container>> {
+        let state =
+            cri::ContainerStateValue { state: cri::ContainerState::ContainerRunning.into() };
+        let filter = Some(cri::ContainerFilter { state: Some(state) });
+        Ok(ask(self.cri().list_containers(cri::ListContainersRequest { filter })).await?.containers)
+    }
+
+    /// Returns `None` for a pod in the host's network.
+    pub(crate) async fn pod_address(&self, container: &Container) -> io::Result<Option<IpAddr>> {
+        let request =
+            cri::PodSandboxStatusRequest { pod_sandbox_id: container.pod_sandbox_id.clone() };
+        let status = ask(self.cri().pod_sandbox_status(request)).await?.status;
+        Ok(status.and_then(|status| status.network?.ip.parse().ok()))
+    }
+
+    /// Runs a command in a container, without a time limit.
+    pub(crate) async fn exec(&self, container: &Container, cmd: Vec<String>) -> io::Result<()> {
+        let request = cri::ExecSyncRequest { container_id: container.id.clone(), cmd };
+        Box::pin(self.cri().exec_sync(request)).await.map(drop).map_err(|status| failure(&status))
+    }
+
+    /// Sends the container its stop signal, and kills it after `grace`. Returns when it has ended.
+    pub(crate) async fn stop(&self, container: &Container, grace: Duration) -> io::Result<()> {
+        let timeout = i64::try_from(grace.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
+        let request = cri::StopContainerRequest { container_id: container.id.clone(), timeout };
+        Box::pin(self.cri().stop_container(request))
+            .await
+            .map(drop)
+            .map_err(|status| failure(&status))
     }
 }
 

@@ -23,5 +23,6 @@ pub mod release;
 pub mod release_runtime;
 pub mod removal;
 pub mod runtime;
+pub mod shutdown;
 pub mod spec;
 pub mod units;

@@ -23,6 +23,7 @@ use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{DescribeMachineReply, DescribeMachineRequest, MachineUsage};
 use procfs::{Current as _, CurrentSI as _, KernelStats, LoadAverage, ProcError};
 
+pub use clock::{MAX_NTP_ERROR, has_ntp};
 pub use network::{
     AddressDetails, FLOATING_LIFETIME, address_details, interfaces, is_floating, link_addresses,
 };

@@ -15,6 +15,7 @@ mod service;
 mod state;
 #[cfg(test)]
 mod tests;
+mod time_servers;
 mod user_data;
 mod vmware;
 mod volume;
@@ -53,6 +54,7 @@ pub fn prepare(seed: &Seed, wants_user_data: bool) -> Result<Option<String>, Str
     let mut state = begin(seed);
     state.hide_user_data_if(is_installed());
     state.store()?;
+    time_servers::write(state.platform, seed).unwrap_or_else(|why| log(&why));
     // It has its facts, and a thief of the machine must not get a volume mounted.
     if encryption::is_active() {
         return Ok(None);

@@ -3,10 +3,10 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_types::OperatorKey;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
@@ -86,9 +86,30 @@ pub fn operator_server_config(
 /// Client configuration: presents `own` (self-signed with the operator's key), accepts
 /// control-plane nodes under the pinned authorities. The dialled name or address is not checked.
 pub fn operator_client_config(own: Arc<CertifiedKey>, pinned: &TrustBundle) -> ClientConfig {
+    client_config_at(own, pinned, |_, now| now)
+}
+
+/// Like [`operator_client_config`], and accepts a certificate of any date. Only for setting the cluster's time.
+pub fn undated_operator_client_config(
+    own: Arc<CertifiedKey>,
+    pinned: &TrustBundle,
+) -> ClientConfig {
+    client_config_at(own, pinned, |leaf, now| {
+        let leaf = LeafCertificate::from_chain(vec![leaf.clone().into_owned()]).ok();
+        let issued = leaf.and_then(|leaf| leaf.issued_at().duration_since(UNIX_EPOCH).ok());
+        issued.map_or(now, UnixTime::since_unix_epoch)
+    })
+}
+
+/// `time` returns the time at which the server's certificate must be valid.
+fn client_config_at(
+    own: Arc<CertifiedKey>,
+    pinned: &TrustBundle,
+    time: fn(&CertificateDer<'_>, UnixTime) -> UnixTime,
+) -> ClientConfig {
     let roots = pinned.roots();
     let verifier = CertVerifier::new(OPERATOR_SCHEMES, move |presented, now| {
-        check_server(presented, &roots, now)?;
+        check_server(presented, &roots, time(presented.leaf, now))?;
         if is_named(presented.leaf, CONTROL_PLANE_NAME.to_owned())? {
             Ok(())
         } else {

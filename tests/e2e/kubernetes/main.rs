@@ -28,6 +28,7 @@ mod rotation;
 mod routed;
 mod runtime_upgrade;
 mod settings;
+mod shutdown;
 mod status;
 mod tunnel;
 mod upgrade;

@@ -178,6 +178,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::DescribeMachine, "routes", 0, &[0]),
     row(OperatorMethod::DescribeMachine, "netstat", 0, &[0]),
     row(OperatorMethod::DescribeMachine, "time", 0, &[0]),
+    row(OperatorMethod::SetTime, "time set", 1, &[1]),
     row(OperatorMethod::ReplaceNodeFile, REPLACE_NODE_FILE, 1, &[1]),
     row(OperatorMethod::ListFiles, "ls /proc/sys/vm", 0, &[0]),
     row(OperatorMethod::ReadFile, "read /proc/uptime", 0, &[0]),

@@ -73,7 +73,7 @@ pub async fn impersonate(dir: &Path, target: SocketAddr) -> Result<()> {
         directory,
     }));
 
-    let renewed = timeout(TIMEOUT, session.client().renew(RenewRequest {})).await?;
+    let renewed = timeout(TIMEOUT, session.client().renew(RenewRequest::default())).await?;
     let outcome = renewed.map(|reply| match reply.into_inner().outcome {
         Some(renew_reply::Outcome::Renewed(_)) => "renewed".to_owned(),
         Some(renew_reply::Outcome::Refused(refusal)) => {

@@ -71,7 +71,7 @@ async fn call_hello(target: SocketAddr) -> Result<()> {
     print_reply("Birth", hello.birth(BirthRequest::default()).await)?;
     print_reply("Join", hello.join(JoinRequest::default()).await)?;
     print_reply("Anchor", hello.anchor(AnchorRequest::default()).await)?;
-    print_reply("Renew", hello.renew(RenewRequest {}).await)?;
+    print_reply("Renew", hello.renew(RenewRequest::default()).await)?;
     let mut node = NodeClient::new(session.channel());
     print_reply("AppendEntries", node.append_entries(RaftMessage::default()).await)?;
     print_reply("Prove", hello.prove(ProveRequest::default()).await)?;

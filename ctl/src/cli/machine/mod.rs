@@ -4,6 +4,7 @@ mod disks;
 mod dmesg;
 mod network;
 mod processes;
+mod set_time;
 mod system;
 
 use clap::Subcommand;
@@ -33,6 +34,10 @@ pub(crate) enum MachineCommand {
 }
 
 impl MachineCommand {
+    pub(crate) fn takes_node(&self) -> bool {
+        !matches!(self, Self::Time(time) if time.change.is_some())
+    }
+
     pub(crate) async fn run(
         self,
         api: &mut ApiClient,

@@ -1,11 +1,12 @@
 //! `memory`, `cpu` and `time`.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use muster_messages::operator::describe_machine_request::Subject;
-use muster_messages::operator::{Clock, Cpu as CpuReply, Memory as MemoryReply};
+use muster_messages::operator::{Clock, Cpu as CpuReply, Memory as MemoryReply, TimeSource};
 use serde::Serialize;
 
 use super::processes::format_permille;
+use super::set_time::SetTime;
 use super::{MachineTableRow, show};
 use crate::cli::failure::CommandFailure;
 use crate::client::ApiClient;
@@ -22,10 +23,18 @@ pub(crate) struct Memory {}
 #[command(after_help = "Examples:\n  musterctl cpu -n all")]
 pub(crate) struct Cpu {}
 
-/// Show the clocks of nodes, their offset to the cluster's time, and if a time service corrects them
+/// Show the clocks of nodes, their offset to the cluster's time, and what corrects them
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  musterctl time -n all")]
-pub(crate) struct Time {}
+#[command(after_help = "Examples:\n  musterctl time -n all\n  musterctl time set")]
+pub(crate) struct Time {
+    #[command(subcommand)]
+    pub(crate) change: Option<TimeChange>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TimeChange {
+    Set(SetTime),
+}
 
 impl Memory {
     pub(crate) async fn run(
@@ -55,6 +64,9 @@ impl Time {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        if let Some(TimeChange::Set(set)) = self.change {
+            return set.run(api, out).await;
+        }
         let what = ("read the clock", Subject::Clock);
         show(api, out, what, |reply| reply.clock.into_iter().map(ClockRow::from).collect()).await
     }
@@ -182,18 +194,26 @@ struct ClockRow {
     offset_ms: i64,
     synchronized: bool,
     max_error_us: u64,
+    source: Option<&'static str>,
 }
 
 impl From<Clock> for ClockRow {
     fn from(clock: Clock) -> Self {
-        let Clock { time_ms, offset_ms, synchronized, max_error_us } = clock;
-        Self { time: rfc3339(time_ms), offset_ms, synchronized, max_error_us }
+        let source = match clock.source() {
+            TimeSource::Unspecified => None,
+            TimeSource::None => Some("none"),
+            TimeSource::Ntp => Some("ntp"),
+            TimeSource::Cluster => Some("cluster"),
+        };
+        let Clock { time_ms, offset_ms, synchronized, max_error_us, .. } = clock;
+        Self { time: rfc3339(time_ms), offset_ms, synchronized, max_error_us, source }
     }
 }
 
 impl MachineTableRow for ClockRow {
     const LIST: &'static str = "clocks";
-    const HEADS: &'static [&'static str] = &["TIME", "OFFSET", "SYNCHRONIZED", "LARGEST ERROR"];
+    const HEADS: &'static [&'static str] =
+        &["TIME", "OFFSET", "SYNCHRONIZED", "LARGEST ERROR", "SOURCE"];
 
     fn cells(&self) -> Vec<String> {
         let (synchronized, error) = if self.synchronized {
@@ -206,6 +226,7 @@ impl MachineTableRow for ClockRow {
             format!("{} ms", self.offset_ms),
             synchronized.to_owned(),
             error,
+            self.source.unwrap_or("-").to_owned(),
         ]
     }
 }

@@ -15,20 +15,22 @@ use std::sync::Arc;
 
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{
-    AnchorReply, AnchorRequest, BirthMessage, Candidate, GreetReply, GreetRequest, JoinReply,
-    JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate, join_reply,
-    renew_reply,
+    AnchorReply, AnchorRequest, BirthMessage, Candidate, ClockSample, GreetReply, GreetRequest,
+    JoinReply, JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate,
+    join_reply, renew_reply,
 };
 use muster_pki::proof::ProofTranscript;
 use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_transport::endpoint::{ClusterTrust, RpcCaller};
-use muster_transport::hello::{AuthenticatedPeer, HelloHandler, PeerRejection, RejectReason};
+use muster_transport::hello::{
+    AuthenticatedPeer, HelloHandler, PeerRejection, RejectReason, signed_time,
+};
 use muster_types::address::address_strings;
 use muster_types::error::chain;
-use muster_types::{ClusterId, Role, Timeline};
+use muster_types::{ClusterId, OperatorKey, Role, Timeline};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
-use tracing::debug;
+use tracing::{debug, warn};
 
 pub use admission::JoinLimiter;
 use admission::admission_reply;
@@ -40,7 +42,7 @@ pub use rejections::{audit, rejection_queue};
 use crate::health::node_status::NodeStatusProvider;
 use crate::health::status::{self, StatusReader, StatusWriter};
 use crate::membership::convert;
-use crate::process::clock;
+use crate::process::{clock, clock_control};
 use crate::raft::RaftGroup;
 use muster_state::{ClusterState, PowerAction, TokenStatus, view};
 
@@ -57,6 +59,8 @@ pub struct HelloService {
     pub token: Token,
     /// Id of the token that this member has joined with, if its configuration no longer has it.
     pub deleted_token: Option<TokenId>,
+    /// The admins of this node's own configuration.
+    pub admins: Vec<OperatorKey>,
     /// Answers until this node is a member, and late messages about the birth afterwards.
     pub formation: Option<muster_formation::Formation>,
     /// Current credentials and directory.
@@ -358,9 +362,15 @@ impl HelloHandler for HelloService {
         })
     }
 
+    fn clock(&self, caller: &RpcCaller) -> Option<ClockSample> {
+        let is_member = self.trust.borrow().directory.contains_key(&caller.node_id);
+        let answers = is_member && !matches!(self.stage(), HelloStage::Removed);
+        answers.then(clock_control::sample)?.ok()
+    }
+
     async fn anchor(
         &self,
-        _peer: AuthenticatedPeer,
+        peer: AuthenticatedPeer,
         request: AnchorRequest,
     ) -> Result<AnchorReply, Status> {
         let node = Some(self.own_candidate());
@@ -376,6 +386,13 @@ impl HelloHandler for HelloService {
                 None => return Ok(AnchorReply { node, ..Default::default() }),
             },
             HelloStage::Forming => {
+                let verify =
+                    |time| signed_time::verify(time, &peer.caller.public_key, &self.admins);
+                if let Some(Err(error)) =
+                    request.time.and_then(verify).map(clock_control::set_before_join)
+                {
+                    warn!(error = chain(&error), "cannot take the time of an admin");
+                }
                 let offer = match &self.formation {
                     Some(formation) => formation.offer(request.permit).await,
                     None => Ok(AnchorReply::default()),

@@ -21,8 +21,10 @@ impl OperatorContext {
             reply.withhold_arguments();
         }
         if let Some(clock) = &mut reply.clock {
-            let offset = self.status_of(caller, node, caller.node_timeout()).await?.clock_offset_ms;
-            clock.offset_ms = offset.saturating_sub(self.cluster_offset(caller).await);
+            let status = self.status_of(caller, node, caller.node_timeout()).await?;
+            clock.source = status.time_source;
+            clock.offset_ms =
+                status.clock_offset_ms.saturating_sub(self.cluster_offset(caller).await);
         }
         Ok(reply)
     }

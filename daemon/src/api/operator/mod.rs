@@ -46,6 +46,7 @@ mod rollouts;
 mod server;
 mod slot;
 mod standard;
+mod time;
 mod tokens;
 mod units;
 

@@ -6,7 +6,7 @@ use crate::health::finding::RuleOutcome::{Omitted, Unknown};
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::InputCost::{Local, Probes, Status};
 use crate::health::inputs::{HealthInputs, InputCost};
-use crate::health::{checks, etcd, rollouts, secrets, traffic, warnings};
+use crate::health::{checks, etcd, rollouts, secrets, time_sources, traffic, warnings};
 
 /// The effect of a finding on `musterctl health`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -455,5 +455,13 @@ pub(super) const CONDITIONS: &[Condition] = &[
         cost: Status,
         next: "describe NODE",
         rule: rollouts::behind,
+    },
+    Condition {
+        id: "time-source",
+        name: "the clocks follow a time server",
+        severity: Notice,
+        cost: Status,
+        next: "time -n all",
+        rule: time_sources::without_time_server,
     },
 ];

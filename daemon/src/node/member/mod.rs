@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use muster_formation::planner::without_address_count;
 use muster_formation::{self, FormationOutcome};
+use muster_os::paths::is_muster_os;
 use muster_sources::DiscoverySources;
 use muster_state::feature_level::SUPPORTED;
 use muster_transport::endpoint::Endpoint;
@@ -37,6 +38,7 @@ use crate::kubernetes::warm_up::WarmUp;
 use crate::log_forwarding::LogForwarder;
 use crate::machine::calls::NodeCalls;
 use crate::membership::check::MembershipCheck;
+use crate::membership::clock_follower::ClockFollower;
 use crate::membership::file::NodeMembership;
 use crate::membership::founding::FoundingInputs;
 use crate::membership::instance;
@@ -243,13 +245,8 @@ impl MemberRuntime {
         self.trust_store.set_membership(membership).await;
         let mut trust = self.trust_store.trust();
         stop.run_until_cancelled(trust.wait_for(|trust| !trust.directory.is_empty())).await;
-        if self.prepared.config.kubernetes.is_some() {
-            self.status.set_kubernetes_waiting(
-                BuiltinKubernetesService::Start,
-                Some("Kubernetes to start"),
-            );
-        }
-        self.status.set_member();
+        self.announce_member();
+        let clock_follower = self.set_clock(&stop).await;
 
         let stop_tasks = stop.child_token();
         let (status, state_dir) = (self.status.reader(), self.prepared.state.path().to_owned());
@@ -261,6 +258,9 @@ impl MemberRuntime {
             status: self.status.reader(),
             config: CurrentConfig::new(None),
         };
+        if let Some(follower) = clock_follower {
+            member_tasks.tasks.spawn("clock", follower.run(member_tasks.stop.clone()));
+        }
         let gossip = self.gossip(&mut member_tasks);
         self.watch_membership(&mut member_tasks, &gossip);
         let me = (self.me(), self.node_calls.disruptions.instance);
@@ -296,6 +296,27 @@ impl MemberRuntime {
             fatal_sender.send(FatalError::Removed(state_dir)).await.ok();
         }
         stop.cancelled().await;
+    }
+
+    fn announce_member(&self) {
+        if self.prepared.config.kubernetes.is_some() {
+            self.status.set_kubernetes_waiting(
+                BuiltinKubernetesService::Start,
+                Some("Kubernetes to start"),
+            );
+        }
+        self.status.set_member();
+    }
+
+    /// On Muster OS: sets the clock before Raft and the units start, and returns what keeps it right.
+    async fn set_clock(&self, stop: &CancellationToken) -> Option<ClockFollower> {
+        let follower = is_muster_os().then(|| ClockFollower {
+            me: self.me(),
+            endpoint: self.endpoint.clone(),
+            trust: self.trust_store.trust(),
+        })?;
+        stop.run_until_cancelled(Box::pin(follower.set_first(&self.status))).await?;
+        Some(follower)
     }
 
     /// Starts the controller of this machine's settings.

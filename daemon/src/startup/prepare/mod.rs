@@ -142,11 +142,12 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     check_state_dir(&state_dir)?;
     let mut membership = load_membership(&state_dir)?;
     // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
-    if !clock::now_millis().is_plausible() && (membership.is_some() || args.check) {
+    // A member of Muster OS starts too, and asks the control plane for the time.
+    let needs_time = membership.is_some() && !muster_os::paths::is_muster_os() || args.check;
+    if needs_time && !clock::now_millis().is_plausible() {
         return Err(StartupBlocker::Awaited(
             "the right time: this machine's clock shows a date before this version was built, so no \
-             certificate would be valid; set it with `date` or NTP \
-             (Muster OS: machine.time.servers, or the firmware's clock)"
+             certificate would be valid; set it with `date` or NTP"
                 .to_owned(),
         ));
     }

@@ -107,6 +107,7 @@ impl LabNode {
         let node_calls = Arc::new(NodeCalls::new(node_status, log, disruptions, releases));
         let (rejections, _) = mpsc::channel(64);
         let hello_service = Arc::new(HelloService {
+            admins: Vec::new(),
             node_status: Arc::clone(&node_calls.status),
             status: self.status.clone(),
             token: self.plan.token.clone(),

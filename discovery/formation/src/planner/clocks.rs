@@ -10,21 +10,24 @@ use super::{FormationPlanner, KnownCandidate};
 use crate::candidate::CandidateCommitment;
 
 impl FormationPlanner {
-    /// Returns what is wrong if this machine's clock was never set. It neither founds nor joins a cluster
-    /// then: no certificate would be valid for it.
+    /// Returns what is wrong if this machine's clock was never set. It founds no cluster then, and
+    /// joins one only if it follows the cluster's time: no certificate would be valid for it.
     pub(crate) fn unset_clock(&self) -> Option<String> {
         let own = &self.own.candidate.name;
         self.clock.filter(|clock| !clock.is_plausible()).map(|_| {
             format!(
                 "the right time: the clock of {own} shows a date before this version was built; set it \
                  with `date` or NTP \
-                 (Muster OS: machine.time.servers, or the firmware's clock)"
+                 (Muster OS: machine.time.servers, or an admin's `musterctl status`)"
             )
         })
     }
 
     /// Names the machine whose clock differs from the others' by more than certificates are backdated.
     pub(super) fn clock_difference(&self, now: Instant) -> Option<String> {
+        if self.follows_cluster_time {
+            return None;
+        }
         let is_candidate = |peer: &KnownCandidate| {
             let is_member = matches!(peer.candidate.state, CandidateCommitment::Member(_));
             peer.candidate.role == Role::ControlPlane
@@ -51,8 +54,7 @@ impl FormationPlanner {
             if is_behind { (earliest, "behind", latest) } else { (latest, "ahead of", earliest) };
         Some(format!(
             "the right time on {wrong}: its clock is {} {side} that of {other}, and certificates allow {}; \
-             set it with `date` or NTP \
-             (Muster OS: machine.time.servers, or the firmware's clock)",
+             set it with `date` or NTP",
             in_words(difference),
             in_words(BACKDATE)
         ))

@@ -32,7 +32,8 @@ impl FormationPlanner {
     }
 
     fn decide_inner(&mut self, record: &BirthRecord, now: Instant) -> FormationAction {
-        if let Some(obstacle) = self.duplicate_identity(now).or_else(|| self.unset_clock()) {
+        let unset_clock = || self.unset_clock().filter(|_| !self.follows_cluster_time);
+        if let Some(obstacle) = self.duplicate_identity(now).or_else(unset_clock) {
             return wait(obstacle, None);
         }
         let members = self.members(record, now);

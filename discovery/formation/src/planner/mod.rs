@@ -119,6 +119,8 @@ pub struct FormationPlanner {
     own: LocalCandidate,
     /// This machine's wall clock.
     clock: Option<UnixMillis>,
+    /// As a member, this machine sets its clock by the control plane before it uses a certificate.
+    pub(crate) follows_cluster_time: bool,
     started: Instant,
     addresses: BTreeMap<SocketAddr, addresses::AddressState>,
     /// Current hints without room in `addresses`, each with the time since which it waits.
@@ -152,6 +154,7 @@ impl FormationPlanner {
         Self {
             own,
             clock: None,
+            follows_cluster_time: false,
             started: now,
             addresses: BTreeMap::new(),
             waiting_hints: BTreeMap::new(),

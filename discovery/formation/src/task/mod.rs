@@ -120,6 +120,11 @@ impl<N: PeerDialer> FormationTask<N> {
         task
     }
 
+    /// Lets no wrong clock delay a join, and no difference of clocks a birth. The caller sets the clock afterwards.
+    pub fn follow_cluster_time(&mut self) {
+        self.planner.follows_cluster_time = true;
+    }
+
     /// Runs until `stop`. Once this node belongs to a cluster, only answers late messages about its
     /// birth.
     ///

@@ -8,11 +8,12 @@ mod client;
 pub mod permit;
 mod server;
 mod session;
+pub mod signed_time;
 pub mod validate;
 
 use muster_messages::hello::{
-    AnchorReply, AnchorRequest, BirthMessage, GreetReply, GreetRequest, JoinReply, JoinRequest,
-    ProveReply, RenewReply,
+    AnchorReply, AnchorRequest, BirthMessage, ClockSample, GreetReply, GreetRequest, JoinReply,
+    JoinRequest, ProveReply, RenewReply,
 };
 use muster_pki::proof::ProofTranscript;
 use muster_pki::token::{TokenId, TokenVerifier};
@@ -32,8 +33,8 @@ pub struct AuthenticatedPeer {
     pub token: TokenId,
 }
 
-/// Handler of the hello protocol. Unauthenticated peers reach only [`HelloHandler::renew`] and what
-/// checks their proof.
+/// Handler of the hello protocol. Unauthenticated peers reach only [`HelloHandler::renew`],
+/// [`HelloHandler::clock`] and what checks their proof.
 #[tonic::async_trait]
 pub trait HelloHandler: Send + Sync + 'static {
     /// Returns the verifier of this token's proofs by this peer; `None` if the peer may not use the
@@ -106,6 +107,11 @@ pub trait HelloHandler: Send + Sync + 'static {
 
     /// Renews the certificate of a member, authenticated by its key alone.
     async fn renew(&self, caller: RpcCaller) -> Result<RenewReply, Status>;
+
+    /// Returns this node's clock to a member, authenticated by its key alone.
+    fn clock(&self, _caller: &RpcCaller) -> Option<ClockSample> {
+        None
+    }
 
     /// Returns the anchor for an operator to pin.
     async fn anchor(

@@ -165,6 +165,10 @@ impl Hello for AuthenticatingHelloServer {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         let caller = RpcCaller::of(&request)?.clone();
+        if request.get_ref().clock_only {
+            let clock = self.handler.clock(&caller);
+            return Ok(Response::new(RenewReply { clock, ..RenewReply::default() }));
+        }
         self.handler.renew(caller).await.map(Response::new)
     }
 

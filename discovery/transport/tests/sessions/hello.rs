@@ -54,7 +54,7 @@ async fn unauthenticated_peers_get_nothing() {
         let status = refusal.unwrap();
         assert_eq!((status.code(), status.message()), (Code::PermissionDenied, ""));
     }
-    client.renew(RenewRequest {}).await.expect("renewal needs no token");
+    client.renew(RenewRequest::default()).await.expect("renewal needs no token");
     bounded("the session is closed", until("closed", async || session.is_closed().then_some(())))
         .await;
 }

@@ -65,6 +65,8 @@ pub enum WriteVerb {
     Create,
     /// JSON merge patch (RFC 7386).
     Merge,
+    /// Like `Merge`, and merges lists such as conditions by their keys.
+    StrategicMerge,
     /// Server-side apply.
     Apply,
     Delete,
@@ -184,6 +186,9 @@ fn request(path: &str, change: Option<(WriteVerb, &str)>) -> hyper::http::Result
         Some(WriteVerb::Create) => (Method::POST, "application/json", ""),
         Some(WriteVerb::Delete) => (Method::DELETE, "application/json", ""),
         Some(WriteVerb::Merge) => (Method::PATCH, "application/merge-patch+json", ""),
+        Some(WriteVerb::StrategicMerge) => {
+            (Method::PATCH, "application/strategic-merge-patch+json", "")
+        }
         Some(WriteVerb::Apply) => {
             (Method::PATCH, "application/apply-patch+yaml", "?fieldManager=musterd&force=true")
         }

@@ -28,13 +28,15 @@ pub struct ContainerRuntime {
     pub debug: Arc<DebugContainers>,
     /// False for a runtime that the host manages. With that one, images can only be listed and pulled.
     pub is_own: bool,
+    pub(crate) socket: String,
 }
 
 impl ContainerRuntime {
     /// The caller runs [`Self::clean_up`].
     pub fn new(host: &KubernetesHost) -> Self {
         let (images, is_own) = (Arc::new(ImageStore::new(host)), host.cri_socket.is_none());
-        Self { debug: Arc::new(DebugContainers::new(host, &images)), images, is_own }
+        let debug = Arc::new(DebugContainers::new(host, &images));
+        Self { debug, images, is_own, socket: host.runtime_socket() }
     }
 
     /// Removes what interrupted calls have left. Runs until it is dropped.

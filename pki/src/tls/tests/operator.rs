@@ -108,3 +108,20 @@ fn a_node_without_a_certificate_serves_no_operator() {
     let client = operator_client_config(operator.self_signed(now()), &pinned(&machine_authority()));
     refused_by_server(handshake(client, operator_server_config(|| None, |_| true)));
 }
+
+#[test]
+fn only_the_undated_client_accepts_a_server_whose_clock_is_days_ahead() {
+    use crate::tls::undated_operator_client_config as undated;
+    let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
+    let later = now() + std::time::Duration::from_hours(72);
+    let (certificate, key) =
+        (ServerCertificate::issue(&authority, later).unwrap(), operator.public_key());
+    let server = || {
+        let certificate = certificate.clone();
+        operator_server_config(move || Some(certificate.clone()), move |found| *found == key)
+    };
+    let own = || operator.self_signed(now());
+    handshake(undated(own(), &pinned(&authority)), server()).unwrap();
+    assert!(handshake(operator_client_config(own(), &pinned(&authority)), server()).is_err());
+    assert!(handshake(undated(own(), &pinned(&machine_authority())), server()).is_err());
+}

@@ -55,6 +55,19 @@ fn a_machine_whose_clock_was_never_set_neither_founds_nor_joins() {
     assert!(matches!(scenario.decide(MET), FormationAction::Join(_)));
 }
 
+#[test]
+fn a_machine_that_follows_the_clusters_time_founds_with_any_set_clock_and_joins_with_any() {
+    let mut scenario = with_clocks([0, 8 * 3_600]);
+    scenario.planner.follows_cluster_time = true;
+    scenario.waits(MET);
+    assert_eq!(scenario.proposes(MET + STABLE_TIME).len(), 3);
+    scenario.planner.on_clock(UnixMillis::from_millis(300_000));
+    assert!(scenario.planner.birth_obstacle(scenario.start + MET + STABLE_TIME).is_some());
+    scenario.all[2].state = CandidateCommitment::Member(ClusterId::from_bytes([7; 32]));
+    scenario.reaches(&[2], MET + STABLE_TIME);
+    assert!(matches!(scenario.decide(MET + STABLE_TIME), FormationAction::Join(_)));
+}
+
 /// Machines with a bridge announced its address, which all of them had. They were born, and none reached
 /// another one.
 #[test]

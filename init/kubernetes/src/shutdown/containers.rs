@@ -1,0 +1,93 @@
+//! Stops containers as kubelet would. It has noted their hooks and grace periods in the runtime, so this needs no API.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_types::error::chain;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+use tracing::warn;
+
+use super::pre_stop;
+use crate::api::{items, text};
+use crate::cri::{Container, ContainerClient};
+
+const POD_UID: &str = "io.kubernetes.pod.uid";
+const POD_NAME: &str = "io.kubernetes.pod.name";
+const NAME: &str = "io.kubernetes.container.name";
+const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
+
+const DEFAULT_GRACE: Duration = Duration::from_secs(30);
+
+/// Time between the signal and the kill, also after a hook that has used up the grace period.
+const MIN_GRACE: Duration = Duration::from_secs(2);
+
+/// Priority of `system-cluster-critical`.
+const CRITICAL: i64 = 2_000_000_000;
+
+/// Containers that others may need until their end: sidecars, and those of critical pods such as a pod network's. Each is
+/// the uid of its pod and its name.
+#[derive(Debug, Default)]
+pub(super) struct LateContainers(BTreeSet<[String; 2]>);
+
+impl LateContainers {
+    pub(super) fn add(&mut self, pod: &Value) {
+        let (spec, uid) = (&pod["spec"], text(&pod["metadata"]["uid"]));
+        let is_critical = spec["priority"].as_i64() >= Some(CRITICAL);
+        let sidecars =
+            items(&spec["initContainers"]).filter(|one| one["restartPolicy"] == "Always");
+        let late = sidecars.chain(items(&spec["containers"]).filter(|_| is_critical));
+        self.0.extend(late.map(|one| [uid, text(&one["name"])].map(str::to_owned)));
+    }
+
+    pub(super) fn contains(&self, container: &Container) -> bool {
+        self.0.contains(
+            &[POD_UID, NAME].map(|key| container.labels.get(key).cloned().unwrap_or_default()),
+        )
+    }
+}
+
+/// Runs the container's hook, signals it, and kills it at the end of its grace period, or after `limit`.
+pub(super) async fn stop(client: &ContainerClient, container: &Container, limit: Duration) {
+    let (pod, started) = (container.labels.get(POD_NAME), Instant::now());
+    let seconds = container.annotations.get(GRACE).and_then(|seconds| seconds.parse().ok());
+    let grace = seconds.map_or(DEFAULT_GRACE, Duration::from_secs).min(limit);
+    if let Ok(Err(error)) = timeout(grace, pre_stop::run(client, container)).await {
+        warn!(pod, error = chain(&error), "a preStop hook has failed");
+    }
+    let left = grace.saturating_sub(started.elapsed()).max(MIN_GRACE);
+    if let Err(error) = client.stop(container, left).await {
+        warn!(pod, error = chain(&error), "cannot stop a container");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn sidecars_and_critical_pods_stop_last() {
+        let mut late = LateContainers::default();
+        for (uid, priority) in [("plain", 0), ("critical", CRITICAL)] {
+            late.add(&json!({"metadata": {"uid": uid}, "spec": {
+                "priority": priority,
+                "initContainers": [{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}],
+                "containers": [{"name": "main"}],
+            }}));
+        }
+        for (uid, name, is_late) in [
+            ("plain", "main", false),
+            ("plain", "init", false),
+            ("plain", "sidecar", true),
+            ("critical", "main", true),
+            ("unknown", "sidecar", false),
+        ] {
+            let labels =
+                [(POD_UID, uid), (NAME, name)].map(|(key, value)| (key.into(), value.into()));
+            let container = Container { labels: labels.into(), ..Container::default() };
+            assert_eq!(late.contains(&container), is_late, "{uid} {name}");
+        }
+    }
+}
