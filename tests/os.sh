@@ -19,6 +19,7 @@
 #   extensions   qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback
 #   screen       the monitor, iPXE, another serial port, a late network card, a root that is not found
 #   platforms    NoCloud, and a metadata service; bad user data
+#   clocks       clocks that are hours apart or were never set, `time set`, and one node with a time server
 #
 # MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in
 # target/reports. No machine has a route out.
