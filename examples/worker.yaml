@@ -1,6 +1,5 @@
 # One worker that joins a running cluster with a token of its own.
-# The token admits one worker and is good for a day. mDNS announcements carry the founding token's id, so a
-# machine with another token needs `static` or `dns`.
+# The token admits one worker and is good for a day. On the link of the cluster, mDNS can replace `static`.
 # The `cluster` section is the one that the cluster was born with.
 
 machine:

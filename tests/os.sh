@@ -13,6 +13,7 @@
 #   secure-install   the same from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset
 #   extensions   qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback
 #   platforms    NoCloud, and a metadata service; bad user data
+#   workers      a worker from its own medium and an adopted one get no secret; `os config` reaches the named node
 #
 # MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in
 # target/reports. No machine has a route out.
@@ -23,7 +24,7 @@ cd "$(dirname "$0")/.."
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
 export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
-repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms)
+repository=$PWD parts=(image cluster fallback install adopt kubernetes secure secure-install extensions platforms workers)
 
 if [[ ${1-} == --inside ]]; then
   part=$2 work=$(mktemp -d) images=$MUSTER_OS_IMAGES
@@ -38,7 +39,7 @@ if [[ ${1-} == --inside ]]; then
 fi
 
 (($#)) || set -- "${parts[@]}"
-for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,18s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
+for part; do [[ " ${parts[*]} " == *" $part "* ]] || { sed -n '2,19s/^# \{0,1\}//p' "$0" >&2 && exit 64; }; done
 deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm \
   binutils qemu-utils xz-utils nftables cryptsetup-bin age efitools mtools python3-cryptography python3-importlib-resources
 if [[ ! ${MUSTER_OS_IMAGES-} ]]; then

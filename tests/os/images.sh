@@ -50,7 +50,7 @@ images_of() {
       ;;
     extensions) extension_images ;;
     image) small again 1 ;;&
-    image | cluster | fallback | install | adopt | platforms | secure-install) small first 1 --formats raw,iso,pxe ;;&
+    image | cluster | fallback | install | adopt | platforms | secure-install | workers) small first 1 --formats raw,iso,pxe ;;&
     cluster | fallback | adopt) small second 2 ;;&
     fallback)
       broken panics 3 rdinit=/none

@@ -21,6 +21,7 @@ pub mod loopback;
 pub mod machines;
 pub mod metrics;
 pub mod operator;
+pub mod os_machine;
 pub mod outages;
 pub mod paused_etcd;
 pub mod pod_network;

@@ -10,7 +10,6 @@ use super::config::{ApplyOptions, Layer, apply_path, apply_to_members};
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::os::{Adopt, MachineAccessOptions, is_in_maintenance};
 use crate::client::{ApiClient, NodeArgument};
-use crate::context::{ClusterContext, ContextError};
 use crate::output::Printer;
 
 /// Adopt the machines of --node in maintenance mode, or make a machine document of Talos the patch of these members; without --node, the same as `config apply`
@@ -57,11 +56,11 @@ impl ApplyConfig {
     /// `api` connects to the cluster.
     pub(crate) async fn run<E: Into<CommandFailure>>(
         self,
-        context: impl FnOnce() -> Result<ClusterContext, ContextError>,
         api: impl FnOnce() -> Result<ApiClient, E>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let Self { file, config_patch, nodes, options, access } = self;
+        let api = || api().map_err(Into::into);
         let addresses = nodes.iter().filter_map(|node| match node {
             NodeArgument::Address(address) => Some(SocketAddr::new(*address, PORT)),
             _ => None,
@@ -78,10 +77,9 @@ impl ApplyConfig {
                 return Err(ApplyConfigError::NoAdoption.into());
             }
             return Adopt { addresses, file, yes: options.is_confirmed(), access }
-                .run(&context()?, out)
+                .run(&mut api()?, out)
                 .await;
         }
-        let api = || api().map_err(Into::into);
         if nodes.is_empty() {
             if !config_patch.is_empty() {
                 return Err(ApplyConfigError::PatchWithoutNode.into());

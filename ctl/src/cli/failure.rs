@@ -134,6 +134,7 @@ impl CommandError for CallError {
             Self::Unconfirmed(error) => error.exit_code(),
             Self::Context(_) | Self::NoEndpoint | Self::NoToken => ExitCode::Config,
             Self::Unreachable { .. }
+            | Self::NoMachine { .. }
             | Self::OutcomeUnknown { .. }
             | Self::SilentNode { .. }
             | Self::Interrupted { .. } => ExitCode::Unreachable,

@@ -375,20 +375,25 @@ impl Render for InitView {
             1 => "1 control plane".to_owned(),
             n => format!("{n} control planes"),
         };
-        let reach = match (&self.context, self.needs_endpoint) {
-            (Some(_), false) => String::new(),
-            (Some(_), true) => "\n  3. musterctl context endpoints ADDRESS…   \
-                                where the nodes are"
-                .to_owned(),
-            (None, _) => format!(
-                "\n  3. musterctl context add {directory} -e ADDRESS   use the key written here"
+        let (import, reach) = match (&self.context, self.needs_endpoint) {
+            (Some(_), false) => (String::new(), ""),
+            (Some(_), true) => {
+                (String::new(), "\n  musterctl context endpoints ADDRESS…   where the nodes are")
+            }
+            (None, _) => (
+                format!(
+                    "\n\nFirst, to use the key written here: musterctl context add {directory} -e ADDRESS"
+                ),
+                "",
             ),
         };
-        let kubernetes = if self.has_kubernetes {
-            ", then musterctl kubeconfig\n\nBefore step 2, install the package: docs/guide/install.md.\n\
-             Keep a copy of node.yaml: a snapshot of etcd needs its encryption key."
+        let (last, keep) = if self.has_kubernetes {
+            (
+                "kubeconfig",
+                "\nKeep a copy of node.yaml: a snapshot of etcd needs its encryption key.",
+            )
         } else {
-            ""
+            ("health --wait", "")
         };
         let window = match &self.bootstrap_window_end {
             Some(end) => format!(
@@ -398,15 +403,18 @@ they wait"
             None => "The machines wait".to_owned(),
         };
         format!(
-            "Wrote the cluster {} to {directory}: node.yaml holds the token, keep the .key files \
-             private.\n\nNext:\n  1. copy {config}, unchanged, to every machine ({nodes}, and \
-             workers,\n     whose names begin with worker-)\n  2. on each, `musterd install --config node.yaml`, in any order{reach}\n  \
-             {}. musterctl health --wait{kubernetes}\n\n\
-             With Muster OS, instead of steps 1 and 2: `musterctl os image --config {config} -o FILE.iso`,\n\
-             and boot the machines from it.\n\n\
+            "Wrote the cluster {name} to {directory}: node.yaml holds the token, keep the .key files \
+             private.{keep}{import}\n\n\
+             Next, with Muster OS:\n  \
+             musterctl os image --config {config} -o {name}.iso\n  \
+             boot the machines from it ({nodes})\n  \
+             musterctl {last}\n\n\
+             Or on your own Linux, with the package (docs/guide/install.md):\n  \
+             copy {config}, unchanged, to every machine; those named worker-* are workers\n  \
+             musterd install --config node.yaml   on each, in any order{reach}\n  \
+             musterctl {last}\n\n\
              {window} until the first contact of musterctl permits the bootstrap.",
-            self.cluster_name,
-            if reach.is_empty() { 3 } else { 4 },
+            name = self.cluster_name,
         )
     }
 }

@@ -265,7 +265,6 @@ impl Command {
             | Self::Patch(_)
             | Self::Dashboard(_)
             | Self::Kubernetes(_)
-            | Self::Image(_)
             | Self::Services(_)
             | Self::Service(_)
             | Self::Logs(_)
@@ -283,6 +282,7 @@ impl Command {
             Self::Etcd(etcd) => etcd.takes_node(),
             Self::Upgrade(upgrade) => upgrade.takes_node(),
             Self::Os(os) => os.takes_node(),
+            Self::Image(image) => image.takes_node(),
             Self::Init(_)
             | Self::Bootstrap(_)
             | Self::Members(_)
@@ -409,7 +409,7 @@ async fn execute(
         Command::Files(files) => files.run(&mut api()?, out).await,
         Command::Probe(probe) => probe.run(&mut api()?, out).await,
         Command::Config(config) => config.run(api, &global.endpoints, out).await,
-        Command::ApplyConfig(apply) => apply.run(|| context(global), api, out).await,
+        Command::ApplyConfig(apply) => apply.run(api, out).await,
         Command::Patch(patch) => patch.run(&mut api()?, out).await,
         Command::RotateCa(rotate) => rotate.run(&mut api()?, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,
@@ -471,12 +471,8 @@ fn context(global: &Global) -> Result<ClusterContext, ContextError> {
 }
 
 fn api(global: &Global) -> Result<ApiClient, ContextError> {
-    let mut context = context(global)?;
     let timeout = global.timeout.unwrap_or(CALL_TIMEOUT);
-    if global.endpoints.is_empty() {
-        os::find_endpoints(&mut context, timeout)?;
-    }
-    Ok(ApiClient::new(context, global.endpoints.clone(), global.nodes.clone(), timeout))
+    Ok(ApiClient::new(context(global)?, global.endpoints.clone(), global.nodes.clone(), timeout))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use muster_pki::token::Token;
 use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
@@ -15,10 +16,12 @@ use tonic::{Code, Request, Response, Status};
 use super::bootstrap::FirstContact;
 use super::classify::{NextStep, classify, is_outcome_unknown};
 use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
+use super::node_guard::HasSelection;
+use super::search::{self, SEARCH_TIME};
 use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
 use super::stagger::first_success;
-use super::{bootstrap, trust};
+use super::{bootstrap, trust, worker_tokens};
 use crate::context::{ClusterContext, ContextError};
 
 /// Default timeout of one call; `--timeout` overrides it.
@@ -108,7 +111,14 @@ impl ApiClient {
     ) -> Result<FirstContact, CallError> {
         let endpoints = self.endpoints_to_try();
         let contact = bootstrap::first_contact(&mut self.context, token, &endpoints, deadline);
-        let contact = Box::pin(contact).await?;
+        let mut contact = Box::pin(contact).await?;
+        if let FirstContact::Pending(survey) = &mut contact
+            && survey.nodes.is_empty()
+            && self.may_search()
+        {
+            survey.searched_for = Some(self.context.description.cluster_name.clone());
+            contact = Box::pin(self.contact_by_search(token, deadline)).await?.unwrap_or(contact);
+        }
         // The only known machine may be a worker, or wait for an admin. The next attempt then asks its peers too.
         if let FirstContact::Pending(survey) = &contact
             && self.endpoints.is_empty()
@@ -117,6 +127,41 @@ impl ApiClient {
             self.learn([survey.hints.as_slice(), &self.context.description.learned].concat());
         }
         Ok(contact)
+    }
+
+    /// Returns true if a broadcast may replace the endpoints that do not answer.
+    pub(crate) fn may_search(&self) -> bool {
+        self.endpoints.is_empty() && search::is_for_muster_os(&self.context)
+    }
+
+    /// Makes the first contact with the machines on the local networks. `None` if none of them proves the token.
+    async fn contact_by_search(
+        &mut self,
+        token: &Token,
+        deadline: Instant,
+    ) -> Result<Option<FirstContact>, CallError> {
+        let claimed = search::claimed_endpoints(&self.context, deadline).await;
+        match bootstrap::first_contact(&mut self.context, token, &claimed, deadline).await? {
+            FirstContact::Cluster(anchor) => {
+                search::keep_member(&mut self.context, &anchor, claimed, deadline).await?;
+                Ok(Some(FirstContact::Cluster(anchor)))
+            }
+            FirstContact::Pending(survey) if survey.nodes.is_empty() && !survey.has_cluster => {
+                Ok(None)
+            }
+            FirstContact::Pending(survey) => {
+                let proven = survey.nodes.iter().map(|node| node.endpoint.clone()).collect();
+                search::remember(&mut self.context, proven);
+                Ok(Some(FirstContact::Pending(survey)))
+            }
+        }
+    }
+
+    /// Looks for a member of the pinned cluster on the local networks. Returns true if the context now has its address.
+    async fn find_member(&mut self, deadline: Instant) -> Result<bool, ContextError> {
+        let Some(anchor) = self.context.anchor()? else { return Ok(false) };
+        let claimed = search::claimed_endpoints(&self.context, deadline).await;
+        search::keep_member(&mut self.context, &anchor, claimed, deadline).await
     }
 
     /// Calls only this endpoint from now on.
@@ -149,7 +194,11 @@ impl ApiClient {
             api.fetch_version("reach a node").await.is_ok()
         };
         let probes: FuturesUnordered<_> = self.endpoints_to_try().into_iter().map(probe).collect();
-        probes.any(std::future::ready).await
+        if probes.any(std::future::ready).await {
+            return true;
+        }
+        let deadline = Instant::now() + SEARCH_TIME + timeout;
+        self.may_search() && self.clone().find_member(deadline).await.unwrap_or(false)
     }
 
     /// Timeout of one call.
@@ -214,6 +263,29 @@ impl ApiClient {
         message: Q,
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
+        let reply = self.call_only((kind, what), message, call).await?;
+        self.after_call().await;
+        Ok(reply)
+    }
+
+    /// The cluster answers, so it can take the tokens of the workers that were adopted before.
+    fn after_call(&self) -> LocalBoxFuture<'static, ()> {
+        // The clients for single nodes run in parallel, and after a call of this kind.
+        let pending =
+            if self.node.is_none() { worker_tokens::pending(&self.context) } else { Vec::new() };
+        if pending.is_empty() {
+            return Box::pin(async {});
+        }
+        Box::pin(self.clone().create_pending_tokens(pending))
+    }
+
+    /// Like [`Self::call`], and makes no other call.
+    pub(super) async fn call_only<Q: Clone, R>(
+        &mut self,
+        (kind, what): (CallIdempotency, &'static str),
+        message: Q,
+        call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
+    ) -> Result<R, CallError> {
         self.is_unconfirmed = false;
         self.request_id = rand::random();
         match self.repeat((kind, what), message, call).await {
@@ -233,7 +305,7 @@ impl ApiClient {
     ) -> Result<R, CallError> {
         let deadline = Instant::now() + self.timeout;
         let retry_until = Instant::now() + RETRY_TIMEOUT.min(self.timeout);
-        let mut not_ready = None;
+        let (mut not_ready, mut has_found) = (None, false);
         loop {
             match self.try_endpoints((kind, what), &message, &call, deadline).await {
                 Ok(reply) => return Ok(reply),
@@ -244,6 +316,20 @@ impl ApiClient {
                         && let Some(error) = not_ready.take() =>
                 {
                     return Err(error);
+                }
+                Err(error) if error.has_reached_no_member() && !has_found && self.may_search() => {
+                    has_found = Box::pin(self.find_member(deadline)).await?;
+                    if has_found {
+                        continue;
+                    }
+                    if matches!(error, CallError::Unreachable { .. }) {
+                        return Err(error);
+                    }
+                    // No machine has ever answered, so they may be booting.
+                    if Instant::now() + SEARCH_TIME > deadline {
+                        let cluster = self.context.description.cluster_name.clone();
+                        return Err(CallError::NoMachine { cluster });
+                    }
                 }
                 Err(error) => return Err(error),
             }
@@ -266,6 +352,9 @@ impl ApiClient {
     ) -> Result<R, CallError> {
         let mut attempts = Vec::new();
         let mut retry_later = None;
+        if self.session.is_none() {
+            Box::pin(self.pin_anchor(deadline)).await?;
+        }
         let mut endpoints = self.endpoints_to_try();
         loop {
             let mut session = match self.session.take() {
@@ -323,23 +412,31 @@ impl ApiClient {
         endpoints
     }
 
+    /// Makes the first contact, unless the context has a trust anchor.
+    async fn pin_anchor(&mut self, deadline: Instant) -> Result<(), CallError> {
+        if self.context.description.cluster_id.is_some() {
+            return Ok(());
+        }
+        if self.endpoints_to_try().is_empty() && !self.may_search() {
+            return Err(CallError::NoEndpoint);
+        }
+        // First, so that a key that cannot be used is reported before anything is sent.
+        self.context.identity()?;
+        let token = self.context.token()?.ok_or(CallError::NoToken)?;
+        match self.first_contact(&token, deadline).await? {
+            FirstContact::Cluster(anchor) => Ok(self.context.pin(&anchor)?),
+            FirstContact::Pending(survey) => Err(survey.into()),
+        }
+    }
+
     /// Opens a session with the first of `endpoints` that answers, and removes those with a result.
-    /// Pins the trust anchor first if there is none.
     async fn open(
-        &mut self,
+        &self,
         endpoints: &mut Vec<String>,
         attempts: &mut Vec<FailedAttempt>,
         deadline: Instant,
     ) -> Result<Option<Session>, CallError> {
-        // First, so that a key that cannot be used is reported before anything is sent.
         let identity = self.context.identity()?;
-        if self.context.anchor()?.is_none() {
-            let token = self.context.token()?.ok_or(CallError::NoToken)?;
-            match self.first_contact(&token, deadline).await? {
-                FirstContact::Cluster(anchor) => self.context.pin(&anchor)?,
-                FirstContact::Pending(survey) => return Err(survey.into()),
-            }
-        }
         let Some(anchor) = self.context.anchor()? else { return Err(CallError::NoEndpoint) };
         let mut opened = first_success(endpoints, attempts, deadline, async |endpoint| {
             let mut opened = Session::open(endpoint, &identity, &anchor, deadline).await;
@@ -360,6 +457,9 @@ impl ApiClient {
         let mut request = Request::new(message);
         if let Some(node) = &self.node {
             request.metadata_mut().insert(NODE_METADATA, node.clone());
+        }
+        if !self.selectors.is_empty() {
+            request.extensions_mut().insert(HasSelection);
         }
         request.metadata_mut().insert(REQUEST_ID_METADATA, self.request_id.into());
         request.set_timeout(deadline.saturating_duration_since(Instant::now()));

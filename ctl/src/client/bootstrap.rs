@@ -64,12 +64,17 @@ pub(crate) struct Survey {
     /// A node has proved that the token's cluster exists.
     pub(crate) has_cluster: bool,
     pub(crate) obstacle: Option<PermitObstacle>,
+    /// Name of the cluster that a broadcast has not found.
+    pub(super) searched_for: Option<String>,
 }
 
 impl From<Survey> for CallError {
-    fn from(Survey { nodes, attempts, .. }: Survey) -> Self {
+    fn from(Survey { nodes, attempts, searched_for, .. }: Survey) -> Self {
         if !nodes.is_empty() {
             return Self::NoCluster { nodes, attempts };
+        }
+        if let Some(cluster) = searched_for.filter(|_| attempts.is_empty()) {
+            return Self::NoMachine { cluster };
         }
         // Matters only for peers of another cluster, and no cluster is pinned yet.
         let given = false;

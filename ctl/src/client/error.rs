@@ -63,6 +63,13 @@ pub(crate) enum CallError {
          try: `-e ADDRESS` once, or `musterctl context endpoints ADDRESS…` to keep it"
     )]
     NoEndpoint,
+    /// The context knows no address, and a broadcast has found no node.
+    #[error(
+        "no node of the cluster {cluster} answers on the local networks\n\
+         try: `musterctl discover` shows what each machine waits for; from another network, \
+         `musterctl context endpoints ADDRESS…`"
+    )]
+    NoMachine { cluster: String },
     #[error(
         "the context has neither a trust anchor nor a token\n\
          try: `musterctl context add DIR` with the directory that `musterctl init` wrote"
@@ -180,9 +187,22 @@ impl CallError {
         match self {
             Self::Unconfirmed(error) => error.is_transient(),
             Self::NoCluster { .. }
+            | Self::NoMachine { .. }
             | Self::Unreachable { .. }
             | Self::NotReady { .. }
             | Self::OutcomeUnknown { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Returns true if no node of this cluster has answered at any known address.
+    pub(crate) fn has_reached_no_member(&self) -> bool {
+        use AttemptFailureKind::{NoAnswer, Untrusted};
+        match self {
+            Self::NoEndpoint | Self::NoMachine { .. } => true,
+            Self::Unreachable { attempts, .. } => {
+                attempts.iter().all(|attempt| matches!(attempt.failure, NoAnswer | Untrusted))
+            }
             _ => false,
         }
     }

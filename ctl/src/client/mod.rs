@@ -8,13 +8,16 @@ mod bootstrap;
 mod classify;
 mod endpoint;
 mod error;
+mod node_guard;
 mod nodes;
 pub(crate) mod permit;
 mod requests;
+pub(crate) mod search;
 mod selector;
 mod session;
 mod stagger;
 mod trust;
+mod worker_tokens;
 
 pub(crate) use self::api::{ApiClient, CALL_TIMEOUT};
 pub(crate) use self::bootstrap::FirstContact;

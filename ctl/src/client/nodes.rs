@@ -26,15 +26,16 @@ impl ApiClient {
         !self.selectors.is_empty()
     }
 
-    /// Selects one node by name or id, as `--node` does.
+    /// Selects one node by name or id, as `--node` does. A call about one node still needs [`Self::about`] or
+    /// [`Self::fix_target_node`], or it fails.
     pub(crate) fn select_node(&mut self, node: String) {
-        self.selectors = vec![NodeArgument::Node(node)];
+        (self.selectors, self.node) = (vec![NodeArgument::Node(node)], None);
     }
 
     /// Selects all nodes, unless `--node` is given.
     pub(crate) fn select_all_by_default(&mut self) {
         if self.selectors.is_empty() {
-            self.selectors = vec![NodeArgument::All];
+            (self.selectors, self.node) = (vec![NodeArgument::All], None);
         }
     }
 

@@ -18,11 +18,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tower::service_fn;
 
 use super::endpoint::resolve;
 use super::error::{AttemptFailureKind, FailedAttempt};
+use super::node_guard::NodeGuard;
 use super::stagger::first_success;
 use crate::clock;
 use crate::context::TrustAnchor;
@@ -37,7 +39,7 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSED: &str = "closed the connection; perhaps it has no room for another one, or stops";
 
 /// Generated gRPC client over one connection.
-pub(crate) type GrpcClient = OperatorClient<Channel>;
+pub(crate) type GrpcClient = OperatorClient<InterceptedService<Channel, NodeGuard>>;
 
 /// An established connection. When it breaks it is replaced, not repaired. Clones share it.
 #[derive(Clone)]
@@ -118,7 +120,8 @@ impl Session {
 }
 
 fn grpc_client(channel: Channel) -> GrpcClient {
-    GrpcClient::new(channel).max_decoding_message_size(MAX_OPERATOR_REPLY)
+    OperatorClient::with_interceptor(channel, NodeGuard)
+        .max_decoding_message_size(MAX_OPERATOR_REPLY)
 }
 
 async fn connect(
@@ -248,7 +251,7 @@ mod tests {
     async fn a_call_on_a_connection_that_is_gone_was_never_sent() {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let Ok(channel) = channel_over(ours).await else { panic!("a connection takes both sides") };
-        let mut client = GrpcClient::new(channel);
+        let mut client = grpc_client(channel);
         drop(theirs);
         client.version(Request::new(VersionRequest {})).await.unwrap_err();
         let status = client.etcd_defrag(Request::new(EtcdDefragRequest {})).await.unwrap_err();
@@ -304,6 +307,33 @@ mod tests {
         }
     }
 
+    /// Regression: `os config -n NODE` replaced the file of the node that answered.
+    #[tokio::test]
+    async fn a_call_about_one_node_is_not_sent_without_the_selected_node() {
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        let incoming = stream::iter([io::Result::Ok(theirs)]).chain(stream::pending());
+        let mut server = tonic::transport::Server::builder();
+        let mut tasks = tokio::task::JoinSet::new();
+        let running = server.add_service(OperatorServer::new(Busy)).serve_with_incoming(incoming);
+        tasks.spawn(async { drop(running.await) });
+        let Ok(channel) = channel_over(ours).await else { panic!("a connection takes both sides") };
+        let mut client = grpc_client(channel);
+        for (has_selection, names_node, arrives) in
+            [(true, false, false), (true, true, true), (false, false, true)]
+        {
+            let mut request = Request::new(EtcdDefragRequest {});
+            if has_selection {
+                request.extensions_mut().insert(super::super::node_guard::HasSelection);
+            }
+            if names_node {
+                let node = "cp-2".parse().unwrap();
+                request.metadata_mut().insert(muster_types::wire::NODE_METADATA, node);
+            }
+            let status = client.etcd_defrag(request).await.unwrap_err();
+            assert_eq!(status.code() == Code::Unimplemented, arrives, "{status}");
+        }
+    }
+
     /// `debug -i` sends its input next to the stream of its output.
     #[tokio::test]
     async fn a_call_on_an_old_connection_that_a_stream_keeps_open_was_never_sent() {
@@ -315,7 +345,7 @@ mod tests {
         let running = server.add_service(OperatorServer::new(Busy)).serve_with_incoming(incoming);
         tasks.spawn(async { drop(running.await) });
         let Ok(channel) = channel_over(ours).await else { panic!("a connection takes both sides") };
-        let mut client = GrpcClient::new(channel);
+        let mut client = grpc_client(channel);
         let mut streaming = client.clone();
         tasks.spawn(async move { drop(streaming.version(VersionRequest {}).await) });
         let status = loop {

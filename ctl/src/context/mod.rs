@@ -41,6 +41,12 @@ const TOKEN: &str = "token";
 const BOOTSTRAP_TOKEN: &str = "bootstrap-token";
 const AUTHORITIES: &str = "authorities.pem";
 
+/// Marks a context whose nodes run Muster OS. No other context sends a broadcast by itself.
+pub(crate) const MUSTER_OS: &str = "muster-os";
+
+/// Directory with the verifier of each adopted worker's token that the cluster does not have yet, by the token's id.
+pub(crate) const WORKER_TOKENS: &str = "worker-tokens";
+
 /// Largest file of a context, in bytes.
 const MAX: usize = 64 << 10;
 

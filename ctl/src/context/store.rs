@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{
     AUTHORITIES, BOOTSTRAP_TOKEN, CERTIFICATE, ClusterContext, ContextError, FILE, KEY, MAX,
-    RELEASE_KEY, TOKEN,
+    MUSTER_OS, RELEASE_KEY, TOKEN, WORKER_TOKENS,
 };
 use crate::clock;
 use crate::files::{self, FileError};
@@ -225,7 +225,15 @@ impl ContextStore {
     /// Removes a context's own files, and its directory if nothing else is in it.
     pub(crate) fn remove(&self, name: &str) -> Result<(), ContextError> {
         let directory = self.existing_directory(name)?;
-        for file in [KEY, RELEASE_KEY, TOKEN, CERTIFICATE, AUTHORITIES, FILE] {
+        // A later cluster of the same name must not admit these workers.
+        match fs::remove_dir_all(directory.join(WORKER_TOKENS)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(FileError::Remove(directory.join(WORKER_TOKENS), error).into());
+            }
+            Ok(()) | Err(_) => {}
+        }
+        let secrets = [KEY, RELEASE_KEY, TOKEN, BOOTSTRAP_TOKEN];
+        for file in secrets.into_iter().chain([MUSTER_OS, CERTIFICATE, AUTHORITIES, FILE]) {
             files::remove(&directory.join(file))?;
         }
         if self.current()?.as_deref() == Some(name) {

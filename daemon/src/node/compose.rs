@@ -223,11 +223,14 @@ fn sources(
     let discovery = &config.discovery;
     // mDNS on a loopback address would reach only other programs on this machine.
     let mdns = (discovery.mdns && !addresses.bind.ip().is_loopback()).then(|| {
-        let addresses = addresses.clone();
+        let (addresses, is_created) = (addresses.clone(), token.id.is_join_only());
+        let node = status.reader();
         mdns::MdnsSettings {
             me: identity.node_id(),
             token_id: token.id.to_string(),
             founding_token_id: founding_token_id(prepared, status.reader()),
+            // A control-plane member greets its hints for ever. A worker dials them only when it has lost touch.
+            wants_any_token: Arc::new(move || is_created && node.group().is_none()),
             main_address: Some(addresses.first.local),
             interface_filter: Arc::new(move |name, ip| addresses.is_for_mdns(name, ip)),
         }

@@ -4,7 +4,8 @@
 //! carries the short node id, the port, a protocol version and a tag of the token's public id, so
 //! that two clusters on one link do not dial each other. It carries nothing derived from the
 //! secret. A control-plane member with another token adds the founding token's tag, so that new
-//! machines with that token find it.
+//! machines with that token find it. A token of `token create` is in no member's announcement, so a
+//! machine with such a token takes every node on the link as a hint.
 //!
 //! The library may lose events (mdns-sd 0.21.7). The goodbye of an unknown instance enters its
 //! cache. If that instance announces itself within the same second, the library never reports it.
@@ -75,6 +76,8 @@ pub struct MdnsSettings {
     pub token_id: String,
     /// Called before each announcement.
     pub founding_token_id: Arc<FoundingTokenId>,
+    /// Returns true while the nodes of any token are hints.
+    pub wants_any_token: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Selects the addresses to announce, by interface and address. mDNS uses only their interfaces.
     pub interface_filter: Arc<InterfaceFilter>,
     /// Address of the interface that matters most, if the kernel does not allow all of them.
@@ -116,6 +119,7 @@ async fn run_once(
     let interfaces = library.daemon.monitor()?;
     let mut events = library.browse()?;
     let mut link = LinkState::new(&settings.token_id, settings.me);
+    link.wants_any_token = Arc::clone(&settings.wants_any_token);
     link.omitted = omitted_interfaces(settings);
     if let Some(omitted) = &link.omitted {
         warn!(omitted, "mDNS does not use all interfaces");
@@ -269,6 +273,7 @@ impl Library {
 /// take precedence: a node is dialled when it speaks, and then remembered by formation.
 struct LinkState {
     token_tag: String,
+    wants_any_token: Arc<dyn Fn() -> bool + Send + Sync>,
     me: String,
     instances: BTreeMap<String, Instance>,
     foreign: BTreeSet<String>,
@@ -280,7 +285,7 @@ struct LinkState {
     omitted: Option<String>,
 }
 
-/// A node with this node's token.
+/// A node that is a hint.
 struct Instance {
     addresses: BTreeSet<SocketAddr>,
     /// Number of its latest announcement.
@@ -291,6 +296,7 @@ impl LinkState {
     fn new(token_id: &str, me: NodeId) -> Self {
         Self {
             token_tag: token_tag(token_id),
+            wants_any_token: Arc::new(|| false),
             me: format!("{}.{SERVICE}", me.short()),
             instances: BTreeMap::new(),
             foreign: BTreeSet::new(),
@@ -318,8 +324,8 @@ impl LinkState {
         }
         let has_tag =
             |key: &str| service.get_property_val_str(key) == Some(self.token_tag.as_str());
-        let ours =
-            service.get_property_val_str("v") == Some(VERSION) && (has_tag("t") || has_tag("f"));
+        let ours = service.get_property_val_str("v") == Some(VERSION)
+            && (has_tag("t") || has_tag("f") || (self.wants_any_token)());
         if !ours {
             debug!(name, "another cluster on this link");
             let is_new = self.foreign.len() < MAX_INSTANCES && self.foreign.insert(name.clone());

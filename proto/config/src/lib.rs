@@ -37,6 +37,7 @@ mod node_metadata;
 mod node_patch;
 mod object;
 mod os;
+mod owners;
 mod patches;
 mod pattern;
 mod problem;
@@ -89,6 +90,7 @@ pub use os::{
     Addressing, BondConfig, BridgeConfig, DataDisk, DataPartition, DeviceSelector, DiskSelector,
     HostConfig, InstallConfig, InterfaceConfig, KernelModule, MACHINE, RouteConfig, VlanConfig,
 };
+pub use owners::changed_owner_field;
 pub use problem::{ConfigError, ConfigProblem};
 pub use redact::{redact, redact_changes};
 pub use registries::ANY_REGISTRY;

@@ -5,14 +5,14 @@ use zeroize::Zeroizing;
 use super::field::{Content, FieldDefinition};
 use super::fields::NODE_FILE;
 use super::fields::cluster::FOUNDERS;
-use super::fields::machine::{ROLE, TOKEN};
-use super::fields::patches::{PATCH, PATCHES};
+use super::fields::machine::{DNS_DOMAIN, ROLE, STATIC_PEERS, TOKEN};
+use super::fields::patches::{MATCH_ROLE, PATCH, PATCHES};
 use super::kind::Form;
 use super::problem::Problems;
-use super::tree::{Value, YamlNode};
+use super::tree::{Pair, Value, YamlNode};
 use super::{tree, write};
 
-/// The first lines of a file from [`scrub`].
+/// The first lines of a file whose secrets are deleted.
 const SCRUBBED: &str = "\
 # Muster has deleted the secrets that this worker does not need. To join again after a reset or a wipe, the
 # machine needs a new file: `musterctl token create --role worker --node-config FILE`.
@@ -27,15 +27,47 @@ pub fn without_window(text: &str) -> Zeroizing<String> {
     Zeroizing::new(write::document(&root))
 }
 
-/// Returns a valid document without its comments and secrets, in which every node is a worker with this token.
-pub fn for_workers(text: &str, token: &str) -> Zeroizing<String> {
+/// Returns a valid document in which every node is a worker. It has no comment, no patch for the control plane, and no
+/// secret but `token`. Without a token only a member can start with it.
+///
+/// `peers` become the static peers of a document that names neither such peers nor a domain.
+pub fn for_workers(text: &str, token: Option<&str>, peers: &[String]) -> Zeroizing<String> {
     let mut root = tree::load(text, &mut Problems::default()).unwrap_or_default();
+    if let Some(patches) = root.get(PATCHES.path()) {
+        let is_for_workers = |item: &&YamlNode| {
+            let role = item.at(MATCH_ROLE.entry().local_path()).and_then(text_of);
+            role.is_none_or(|role| role == "worker")
+        };
+        let kept = patches.items().iter().filter(is_for_workers).cloned().collect();
+        set_list(&mut root, PATCHES.path(), kept);
+    }
     for path in secret_paths().chain([ROLE.path(), FOUNDERS.path(), WINDOW]) {
         remove_everywhere(&mut root, path);
     }
+    if !peers.is_empty() && root.at(STATIC_PEERS.path()).or(root.at(DNS_DOMAIN.path())).is_none() {
+        let item = |peer: &String| YamlNode {
+            line: 0,
+            value: Value::Scalar { text: peer.clone().into(), quoted: true },
+        };
+        set_list(&mut root, STATIC_PEERS.path(), peers.iter().map(item).collect());
+    }
     root.add_text(ROLE.path(), "worker");
-    root.add_text(TOKEN.path(), token);
-    Zeroizing::new(write::document(&root))
+    token.inspect(|token| root.add_text(TOKEN.path(), token));
+    let header = if token.is_some() { "" } else { SCRUBBED };
+    Zeroizing::new(format!("{header}{}", write::document(&root)))
+}
+
+fn text_of(node: &YamlNode) -> Option<&str> {
+    let Value::Scalar { text, .. } = &node.value else { return None };
+    Some(text)
+}
+
+fn set_list(root: &mut YamlNode, path: &str, items: Vec<YamlNode>) {
+    let list = YamlNode { line: 0, value: Value::List(items) };
+    root.merge(&path.rsplit('.').fold(list, |node, key| YamlNode {
+        line: 0,
+        value: Value::Map(vec![Pair { key: key.to_owned(), line: 0, node }]),
+    }));
 }
 
 /// Returns a member's document without its secrets, and without its comments, which may have former ones. `None` if it
@@ -103,6 +135,48 @@ patches:
         let document = ConfigDocument::parse_without_token(&scrubbed).unwrap();
         let worker = document.effective(&"worker-1".parse().unwrap()).unwrap();
         assert_eq!((worker.role, worker.network.port), (muster_types::Role::Worker, 7));
+    }
+
+    #[test]
+    fn the_file_of_a_worker_has_only_its_own_token_and_is_its_own_result() {
+        let text = format!(
+            "{FILE}  - {{match: {{role: control-plane}}, patch: {{machine: {{env: {{a: secret-8}}}}}}}}\n  \
+             - {{match: {{role: worker}}, patch: {{machine: {{token: secret-9, fleetLock: {{port: 8}}}}}}}}"
+        );
+        for (token, peers) in [(Some("own"), vec!["10.0.0.1:7".to_owned()]), (None, Vec::new())] {
+            let own = for_workers(&text, token, &peers);
+            assert!(!own.contains("secret-"), "{}", *own);
+            // musterctl, the control plane and the worker each apply it.
+            assert_eq!(for_workers(&for_workers(&text, None, &[]), token, &peers), own);
+            assert_eq!(for_workers(&own, token, &peers), own);
+            let document = match token {
+                Some(_) => ConfigDocument::parse(&own, &|_| Ok(())),
+                None => ConfigDocument::parse_without_token(&own),
+            };
+            let config = document.unwrap().effective(&"any".parse().unwrap()).unwrap();
+            assert_eq!(
+                (config.role, config.fleet_lock_port),
+                (muster_types::Role::Worker, Some(8))
+            );
+            assert_eq!(config.token.expose(), token.unwrap_or_default());
+            assert_eq!(config.discovery.static_peers, peers);
+        }
+    }
+
+    #[test]
+    fn peers_are_added_only_to_a_file_that_names_none() {
+        for (discovery, is_added) in [
+            ("{mdns: true}", true),
+            ("{mdns: false}", true),
+            ("{static: [10.0.0.2]}", false),
+            ("{static: []}", false),
+            ("{dns: {domain: a.example}}", false),
+        ] {
+            let text =
+                FILE.replacen("machine: {", &format!("machine: {{discovery: {discovery}, "), 1);
+            let own = for_workers(&text, None, &["10.0.0.1".to_owned()]);
+            assert_eq!(own.contains("10.0.0.1"), is_added, "{discovery}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod cordons;
 mod debug;
 mod dns;
 mod endpoint;
+mod first_kubeconfig;
 mod floating;
 mod images;
 mod kubeadm;

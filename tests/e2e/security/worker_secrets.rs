@@ -6,10 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_messages::operator::ReplaceNodeFileRequest;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
+use muster_tests::lab::inside;
+use muster_tests::operator::OperatorCredentials;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
+use muster_types::wire::NODE_METADATA;
 use serde_json::json;
 
 use super::removed_keys::warning;
@@ -147,6 +151,44 @@ fn a_worker_keeps_no_secret_of_the_control_plane_and_still_does_its_work() {
             .success()?;
         start_installed(&mut cluster, DaemonVersion::Current)?;
         cluster.until_complete()
+    });
+}
+
+/// The client is a stock one, which sends the whole file. The worker refuses it only after it has arrived.
+#[test]
+fn the_control_plane_passes_no_secret_of_a_new_node_file_to_a_worker() {
+    scenario("worker-node-file", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let token = cluster.run("token create --role control-plane")?.success()?;
+        let mut document = cluster.document()?;
+        document["machine"]["token"] = token.trim().into();
+        document["cluster"]["secretboxEncryptionSecret"] = KEY.into();
+        // It shows that the search finds what has arrived.
+        document["machine"]["env"] = json!({"a": "for-the-worker-".repeat(20)});
+        let text = format!("{document:#}\n# {}", "a-former-secret ".repeat(20));
+        let credentials = OperatorCredentials::of(&cluster)?;
+        let address = (cluster.node("cp-1").host.ip(), muster_types::DEFAULT_PORT).into();
+        inside(&cluster.operator, || async {
+            let mut client = credentials.reconnecting(move || address, HEALTHY);
+            for dry_run in [true, false] {
+                let message = ReplaceNodeFileRequest { text: text.clone(), dry_run };
+                let mut request = tonic::Request::new(message);
+                request.metadata_mut().insert(NODE_METADATA, "worker-1".parse()?);
+                let status = client.replace_node_file(request).await.err().context("no refusal")?;
+                ensure!(status.message().starts_with("worker-1: it does not run"), "{status}");
+            }
+            Ok(())
+        })?;
+        ensure!(
+            has_in_memory(&cluster, "worker-1", "for-the-worker-")?,
+            "the file has not arrived"
+        );
+        for secret in [token.trim(), KEY, "a-former-secret"] {
+            ensure!(!has_in_memory(&cluster, "worker-1", secret)?, "the worker has got {secret}");
+        }
+        Ok(())
     });
 }
 

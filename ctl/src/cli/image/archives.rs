@@ -19,7 +19,7 @@ use crate::output::{Printer, Render, format_size, table};
 pub(crate) struct Archives {
     /// Delete this archive from all nodes first; they keep its images
     #[arg(long, value_name = "DIGEST")]
-    remove: Option<String>,
+    pub(super) remove: Option<String>,
 }
 
 impl Archives {

@@ -44,6 +44,11 @@ pub(crate) struct Pull {
 }
 
 impl ImageCommand {
+    /// An archive is removed from all nodes, or from none.
+    pub(crate) const fn takes_node(&self) -> bool {
+        !matches!(self, Self::Archives(archives) if archives.remove.is_some())
+    }
+
     pub(crate) async fn run(
         self,
         api: &mut ApiClient,

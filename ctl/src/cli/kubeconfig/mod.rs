@@ -1,6 +1,8 @@
 //! `kubeconfig`: access for a stock kubectl.
 
+mod board;
 mod merge;
+mod probe;
 mod wait;
 
 use std::env;
@@ -18,9 +20,11 @@ use muster_types::time::whole_millis;
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use self::merge::{Entries, MergeError, has_name, without_cluster};
+use self::wait::Patience;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use crate::client::{ApiClient, CallError, CallIdempotency};
@@ -64,7 +68,7 @@ pub(crate) struct Kubeconfig {
     /// Replace a context of this name that is for another cluster
     #[arg(long)]
     force: bool,
-    /// Do not wait for a cluster that is starting [default: up to 2m, or --timeout]
+    /// Do not wait for a cluster that is starting [default: up to 2m, 1h for Muster OS on a terminal, or --timeout]
     #[arg(long)]
     no_wait: bool,
     /// Print a credential for kubectl, which calls this
@@ -129,15 +133,40 @@ impl Kubeconfig {
             return Ok(out.raw(self.exec_credential(api).await?.to_string().as_bytes())?);
         }
         let path = self.file.clone().or_else(default_file).ok_or(KubeconfigError::NoFile)?;
-        if !self.no_wait {
-            wait::until_ready(api, timeout).await?;
-        }
-        let (text, view) = self.merge(api, endpoints, &path).await?;
+        let credential = if self.no_wait {
+            self.request(api).await?
+        } else {
+            Box::pin(self.request_when_usable(api, Patience::new(api, timeout))).await?
+        };
+        let (text, view) = self.merge(api, endpoints, &path, credential)?;
         if path == Path::new("-") {
             return Ok(out.raw(text.as_bytes())?);
         }
         write(&path, &text)?;
         Ok(out.show(&view)?)
+    }
+
+    async fn request_when_usable(
+        &self,
+        api: &mut ApiClient,
+        patience: Patience,
+    ) -> Result<(KubeconfigReply, KeyPair), CommandFailure> {
+        let credential = loop {
+            wait::until_ready(api, patience).await?;
+            match self.request(api).await {
+                Err(error) if error.is_transient() && Instant::now() < patience.deadline => {}
+                other => break other?,
+            }
+        };
+        // Such a kubeconfig may be for another machine, or kubectl takes another way to the API.
+        let has_proxy = ["HTTPS_PROXY", "https_proxy"]
+            .iter()
+            .any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
+        if !self.embed && self.server.is_none() && !has_proxy {
+            let server = published_server(api).unwrap_or_else(|| credential.0.server.clone());
+            wait::until_usable(&server, &credential, patience).await?;
+        }
+        Ok(credential)
     }
 
     /// The command without options.
@@ -156,13 +185,13 @@ impl Kubeconfig {
     }
 
     /// Returns the text of the file with the cluster in it.
-    async fn merge(
+    fn merge(
         self,
-        api: &mut ApiClient,
+        api: &ApiClient,
         endpoints: &[String],
         path: &Path,
+        (reply, key): (KubeconfigReply, KeyPair),
     ) -> Result<(String, KubeconfigView), CommandFailure> {
-        let (reply, key) = self.request(api).await?;
         if let Some(path) = self.cache_path(api.context())? {
             // It may be from an authority that a rotation drops. There may be none.
             files::remove(&path).ok();
@@ -288,7 +317,8 @@ pub(super) fn plan_local(cluster: &str) -> Result<KubeconfigRecord, KubeconfigEr
 
 /// Adds a new local cluster to a kubeconfig.
 pub(super) async fn add_local(api: &mut ApiClient, path: &Path) -> Result<(), CommandFailure> {
-    let (text, _) = Kubeconfig::plain().merge(api, &[], path).await?;
+    let credential = Kubeconfig::plain().request(api).await?;
+    let (text, _) = Kubeconfig::plain().merge(api, &[], path, credential)?;
     Ok(write(path, &text)?)
 }
 

@@ -8,14 +8,15 @@ use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::maintenance::proof::image_key;
 use muster_os::stored::hardware_name;
 
-use super::discover::allow_search;
 use super::error::OsError;
-use super::image::{for_new_machines, read_node_file};
+use super::image::read_node_file;
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
+use super::worker_file::for_adoption;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::cli::release::OsRelease;
-use crate::context::ClusterContext;
+use crate::client::ApiClient;
+use crate::client::search::allow_search;
 use crate::output::Printer;
 
 /// Give machines in maintenance mode their node.yaml; `apply-config --nodes ADDRESS --file FILE` does the same
@@ -40,9 +41,10 @@ pub(crate) struct Adopt {
 impl Adopt {
     pub(crate) async fn run(
         self,
-        context: &ClusterContext,
+        api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        let context = &api.context().clone();
         let (text, document) = read_node_file(&self.file)?;
         for address in self.addresses {
             let machine = MaintainedMachine::new(address, self.access, context)?;
@@ -68,7 +70,7 @@ impl Adopt {
                 );
             }
             let action = MaintenanceAction::Apply {
-                node_file: for_new_machines(&text, &document, Some(context)),
+                node_file: for_adoption((&text, &document), (&described.name, &ids), api).await?,
                 image_key: image_key(&machine.operator),
                 image: release.iter().flat_map(OsRelease::files).collect(),
                 refuses_removals: !self.yes,

@@ -1,7 +1,8 @@
-//! `discover`, and the same search for a context that knows no node.
+//! `discover`: the machines on the local networks, and what they say about themselves.
 
+use std::io;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use muster_os::maintenance::discovery::{Announcement, local_links, search};
@@ -12,17 +13,11 @@ use serde::Serialize;
 use super::error::OsError;
 use super::machine::{TIMEOUT, describe, parse_address};
 use crate::cli::failure::CommandFailure;
-use crate::context::{ClusterContext, ContextError};
-use crate::files::{self, FileError};
+use crate::client::search::SEARCH_TIME;
 use crate::output::{Printer, Render, format_size, or_dash, table};
-
-const SEARCH_TIME: Duration = Duration::from_secs(2);
 
 /// Machines that are asked for their descriptions at a time.
 const AT_A_TIME: usize = 32;
-
-/// File in the directory of a context whose nodes run Muster OS. No other context sends a broadcast by itself.
-const MARKER: &str = "muster-os";
 
 /// List the machines with Muster OS on the local networks, and the disks and interfaces of those in maintenance mode
 #[derive(Debug, Args)]
@@ -35,46 +30,17 @@ pub(crate) struct Discover {
     addresses: Vec<SocketAddr>,
 }
 
-pub(super) fn allow_search(context: &ClusterContext) -> Result<(), FileError> {
-    files::replace(&context.directory.join(MARKER), b"")
-}
-
-/// Gives a context without endpoints the machines that name its cluster. The token proves later whether they are of it.
-pub(crate) fn find_endpoints(
-    context: &mut ClusterContext,
-    timeout: Duration,
-) -> Result<(), ContextError> {
-    let description = &context.description;
-    if !description.endpoints.is_empty()
-        || !context.directory.join(MARKER).exists()
-        || !description.learned.is_empty() && context.anchor()?.is_some()
-    {
-        return Ok(());
-    }
-    let end = Instant::now() + timeout;
-    while let Ok(found) = search(&local_links(), SEARCH_TIME) {
-        let own = found
-            .into_iter()
-            .filter(|(_, one)| one.cluster == context.description.cluster_name && one.port != 0);
-        let own = own
-            .filter(|(at, _)| at.is_ipv4())
-            .map(|(at, one)| SocketAddr::new(at.ip(), one.port).to_string());
-        let own: Vec<_> = own.collect();
-        if !own.is_empty() || Instant::now() > end {
-            return context.learn(own);
-        }
-    }
-    Ok(())
-}
-
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct FoundMachine {
-    address: String,
-    name: String,
-    cluster: String,
+pub(crate) struct FoundMachine {
+    pub(crate) address: String,
+    pub(crate) name: String,
+    pub(crate) cluster: String,
+    /// Its `musterd` has been started.
+    #[serde(skip)]
+    pub(crate) has_node: bool,
     /// Only in maintenance mode.
-    maintenance: Option<MachineDescription>,
+    pub(crate) maintenance: Option<MachineDescription>,
 }
 
 #[derive(Debug, Serialize)]
@@ -83,23 +49,37 @@ struct FoundMachines {
 }
 
 impl FoundMachine {
-    fn ask(at: SocketAddr, announcement: &Announcement) -> Self {
+    /// Asks at these addresses, and then each machine in maintenance mode for at most `timeout`. Blocks.
+    pub(crate) fn all_at(targets: &[SocketAddr], timeout: Duration) -> io::Result<Vec<Self>> {
+        let mut machines = Vec::new();
+        for group in search(targets, SEARCH_TIME)?.chunks(AT_A_TIME) {
+            std::thread::scope(|scope| {
+                let ask = |(at, one): &(SocketAddr, Announcement)| Self::ask(*at, one, timeout);
+                let asked: Vec<_> = group.iter().map(|one| scope.spawn(move || ask(one))).collect();
+                machines.extend(asked.into_iter().filter_map(|thread| thread.join().ok()));
+            });
+        }
+        Ok(machines)
+    }
+
+    fn ask(at: SocketAddr, announcement: &Announcement, timeout: Duration) -> Self {
         let address = match at {
             SocketAddr::V6(at) if at.scope_id() != 0 => format!("{}%{}", at.ip(), at.scope_id()),
             _ => at.ip().to_string(),
         };
         let maintenance =
-            announcement.is_in_maintenance.then(|| describe(at, TIMEOUT).ok()).flatten();
+            announcement.is_in_maintenance.then(|| describe(at, timeout).ok()).flatten();
         Self {
             address,
             name: announcement.name.clone(),
             cluster: announcement.cluster.clone(),
+            has_node: announcement.port != 0,
             maintenance,
         }
     }
 
     fn row(&self) -> [String; 6] {
-        let Self { address, name, cluster, maintenance } = self;
+        let Self { address, name, cluster, maintenance, .. } = self;
         let known = maintenance.clone().unwrap_or_default();
         let disks = known.disks.iter().map(|disk| {
             format!("{} {} {} {}", disk.path, format_size(disk.bytes), disk.model, disk.serial)
@@ -121,16 +101,7 @@ impl FoundMachine {
 impl Discover {
     pub(crate) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let targets = if self.addresses.is_empty() { local_links() } else { self.addresses };
-        let mut machines = Vec::new();
-        for group in search(&targets, SEARCH_TIME).map_err(OsError::Search)?.chunks(AT_A_TIME) {
-            std::thread::scope(|scope| {
-                let asked: Vec<_> = group
-                    .iter()
-                    .map(|(at, one)| scope.spawn(|| FoundMachine::ask(*at, one)))
-                    .collect();
-                machines.extend(asked.into_iter().filter_map(|thread| thread.join().ok()));
-            });
-        }
+        let machines = FoundMachine::all_at(&targets, TIMEOUT).map_err(OsError::Search)?;
         Ok(out.show(&FoundMachines { machines })?)
     }
 }

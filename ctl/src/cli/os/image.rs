@@ -16,11 +16,12 @@ use muster_pki::token::Token;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::discover::allow_search;
 use super::error::OsError;
+use super::worker_file::control_plane_addresses;
 use crate::cli::failure::CommandFailure;
 use crate::cli::{parse, token};
 use crate::client::ApiClient;
+use crate::client::search::allow_search;
 use crate::context::{ClusterContext, ContextError};
 use crate::files::{self, PendingUserFile};
 use crate::output::{Printer, Render};
@@ -140,9 +141,14 @@ impl Image {
         let config = self.config.as_deref().map(read_node_file).transpose()?;
         let context = if config.is_some() && !self.worker { context.ok() } else { Some(context?) };
         let operator = context.as_ref().map(ClusterContext::identity).transpose()?;
-        let token = self.worker.then(Token::generate_join_only);
-        let node_file = config.as_ref().map(|(text, document)| match &token {
-            Some(token) => for_workers(text, &token.expose()).to_string(),
+        let mut for_joining = None;
+        if let Some((_, document)) = config.as_ref().filter(|_| self.worker) {
+            let mut api = api()?;
+            let peers = control_plane_addresses(&api.list_members().await?, document)?;
+            for_joining = Some((Token::generate_join_only(), peers, api));
+        }
+        let node_file = config.as_ref().map(|(text, document)| match &for_joining {
+            Some((token, peers, _)) => for_workers(text, Some(&token.expose()), peers).to_string(),
             None => for_new_machines(text, document, context.as_ref()),
         });
         let platform = self.platform.filter(|platform| *platform != Platform::Metal);
@@ -162,8 +168,8 @@ impl Image {
             ..Seed::default()
         };
         let pending = fill(&from, &self.file, &seed)?;
-        if let Some(token) = &token {
-            token::admit_workers(token, self.ttl, &mut api()?).await?;
+        if let Some((token, _, api)) = &mut for_joining {
+            token::admit_workers(token, self.ttl, api).await?;
         }
         pending.commit()?;
         context.iter().try_for_each(allow_search)?;
@@ -246,6 +252,6 @@ mod tests {
         assert!(expected.cluster.bootstrap_window.take().is_some());
         context.description.cluster_id = Some(ClusterId::from_bytes([1; 32]));
         assert_eq!(config(&for_new_machines(&text, &parse(&text), Some(&context))), expected);
-        assert_eq!(config(&for_workers(&text, "token")).cluster.bootstrap_window, None);
+        assert_eq!(config(&for_workers(&text, Some("token"), &[])).cluster.bootstrap_window, None);
     }
 }

@@ -8,11 +8,12 @@ mod machine;
 mod node_file;
 mod recovery;
 mod repair;
+mod worker_file;
 
 use clap::Subcommand;
 
 pub(crate) use self::adopt::Adopt;
-pub(crate) use self::discover::{Discover, find_endpoints};
+pub(crate) use self::discover::{Discover, FoundMachine};
 pub(crate) use self::image::{find_image, write_disk};
 pub(crate) use self::machine::{MachineAccessOptions, is_in_maintenance};
 pub(crate) use self::recovery::add_encryption;
@@ -46,7 +47,7 @@ impl OsCommand {
     ) -> Result<(), CommandFailure> {
         match self {
             Self::Image(image) => image.run(context(), api, out).await,
-            Self::Adopt(adopt) => adopt.run(&context()?, out).await,
+            Self::Adopt(adopt) => adopt.run(&mut api()?, out).await,
             Self::Config(replace) => replace.run(&mut api()?, out).await,
             Self::RecoveryKey(new) => new.run(out),
             Self::Unlock(unlock) => unlock.run(out),

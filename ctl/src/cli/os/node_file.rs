@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::MAX_BYTES;
-use muster_messages::operator::{ReplaceNodeFileReply, ReplaceNodeFileRequest};
+use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
+use muster_messages::hello::NodeRole;
+use muster_messages::operator::{Member, ReplaceNodeFileReply, ReplaceNodeFileRequest};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -78,21 +79,33 @@ impl ReplaceNodeFile {
     ) -> Result<(), CommandFailure> {
         let text = files::read(&self.file, MAX_BYTES)?;
         api.select_all_by_default();
+        let members = api.selected_members("replace node.yaml").await?;
+        let is_worker = |member: &Member| member.role() != NodeRole::ControlPlane;
+        if members.iter().any(is_worker) {
+            // A file with a mistake may have its secrets anywhere.
+            ConfigDocument::parse_without_token(&text).map_err(|error| {
+                OsError::Config(error.in_file(&self.file.display().to_string()))
+            })?;
+        }
+        // A control-plane node of an older version would pass the secrets on.
+        let of_workers = for_workers(&text, None, &[]);
         let mut plans = Vec::new();
         // All check it before the first changes.
-        for member in api.selected_members("replace node.yaml").await? {
-            api.select_node(member.name.clone());
-            plans.push((member.name, send(api, &text, true).await?));
+        for member in members {
+            let text = if is_worker(&member) { &of_workers } else { &text };
+            let plan = send(&mut api.about(&member.name)?, text, true).await?;
+            plans.push((member.name, text, plan));
         }
         if !self.dry_run && !self.yes {
-            let all: Vec<_> = plans.iter().flat_map(|(node, plan)| removals(node, plan)).collect();
+            let all: Vec<_> =
+                plans.iter().flat_map(|(node, _, plan)| removals(node, plan)).collect();
             confirm_removals(&all, "")?;
         }
-        for (node, plan) in plans {
-            api.select_node(node.clone());
+        for (node, text, plan) in plans {
             if !self.dry_run && !plan.is_stored {
-                send(api, &text, false).await?;
-                if !is_stored(api, &text).await {
+                let mut api = api.about(&node)?;
+                send(&mut api, text, false).await?;
+                if !is_stored(&mut api, text).await {
                     return Err(OsError::NotStored(node).into());
                 }
             }

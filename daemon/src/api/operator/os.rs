@@ -1,18 +1,22 @@
 //! What Muster OS adds to the operator API: its `node.yaml`, and upgrades that reboot.
 
-use muster_config::ConfigDocument;
+use futures::TryStreamExt as _;
+use muster_config::{ConfigDocument, MAX_BYTES, changed_owner_field, for_workers};
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_os::paths::is_muster_os;
+use muster_os::paths::{CONFIG, is_muster_os};
+use muster_os::stored::NODE_FILE;
+use muster_pki::Zeroizing;
 use muster_state::command::StartRollout;
-use muster_state::feature_level::{IMAGE_UPGRADES, WORKERS_WITHOUT_SECRETS};
+use muster_state::feature_level::IMAGE_UPGRADES;
 use muster_state::rollout::Disruption;
 use muster_state::{AuditAction, ClusterState};
+use muster_types::NodeId;
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::audit::subject_on;
 use super::context::CallContext;
-use crate::config::worker_file::without_secrets;
 
 impl OperatorContext {
     pub(super) async fn replace_node_file(
@@ -22,13 +26,21 @@ impl OperatorContext {
     ) -> Result<wire::ReplaceNodeFileReply, Status> {
         let (node, call) = (self.target(caller)?, OperatorMethod::ReplaceNodeFile);
         let state = self.group.state();
-        if state.feature_level() >= WORKERS_WITHOUT_SECRETS && !state.is_control_plane(&node) {
+        if !state.is_control_plane(&node) {
             // A file with a mistake may have its secrets anywhere.
             ConfigDocument::parse_without_token(&request.text)
-                .map_err(|error| Status::failed_precondition(error.in_file("node.yaml")))?;
-            if let Some(scrubbed) = without_secrets(&request.text) {
-                request.text = scrubbed.to_string();
-            }
+                .map_err(|error| Status::failed_precondition(error.in_file(NODE_FILE)))?;
+            request.text = for_workers(&request.text, None, &[]).to_string();
+        }
+        if let Some(operator) = state.operator(&caller.key).filter(|one| one.is_limited())
+            && let Some(field) = self.changed_owner_field(caller, node, &request.text).await?
+        {
+            return Err(Status::permission_denied(format!(
+                "operator {} is limited to some nodes and may not change {field}, which decides who can open {}; \
+                 leave it as it is in `musterctl read {CONFIG}/{NODE_FILE} -n {1}`, or ask an admin for all nodes",
+                operator.name,
+                self.name(&node)
+            )));
         }
         if request.dry_run {
             return self.call_node(&caller.key, node, call, &request).await;
@@ -36,6 +48,35 @@ impl OperatorContext {
         let subject = subject_on("node.yaml", &self.name(&node));
         let action = self.record_audit(caller, AuditAction::ReplaceNodeFile, &subject).await?;
         action.finish(self.call_node(&caller.key, node, call, &request).await).await
+    }
+
+    /// Compares a file with the one that the node has. A worker knows no operator's limits, so it cannot decide.
+    async fn changed_owner_field(
+        &self,
+        caller: &CallContext,
+        node: NodeId,
+        text: &str,
+    ) -> Result<Option<&'static str>, Status> {
+        // The node's own refusal says best what is wrong with the file, or with the node.
+        let check = wire::ReplaceNodeFileRequest { text: text.to_owned(), dry_run: true };
+        let _: wire::ReplaceNodeFileReply =
+            self.call_node(&caller.key, node, OperatorMethod::ReplaceNodeFile, &check).await?;
+        let request = wire::ReadFileRequest { path: format!("{CONFIG}/{NODE_FILE}") };
+        let mut pieces =
+            self.stream_from_target(caller, OperatorMethod::ReadFile, &request).await?;
+        let mut stored = Zeroizing::new(Vec::new());
+        let read = async {
+            while let Some(wire::ReadFileReply { body }) = pieces.try_next().await? {
+                stored.extend(body);
+                if stored.len() > MAX_BYTES {
+                    return Err(Status::internal("the node's node.yaml is too large"));
+                }
+            }
+            Ok(())
+        };
+        let late = |_| Status::unavailable("the node has not sent its node.yaml in time");
+        timeout(caller.node_timeout(), read).await.map_err(late)??;
+        Ok(changed_owner_field(&String::from_utf8_lossy(&stored), text))
     }
 
     /// Adds the drains to a plan that changes the image of its nodes.

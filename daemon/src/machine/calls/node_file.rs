@@ -1,12 +1,15 @@
 //! Replaces `node.yaml` on Muster OS, where nobody can edit it. The settings controller applies and stores the file.
 
-use muster_config::{HostConfig, InstallConfig, NodeConfig};
+use muster_config::{ConfigDocument, HostConfig, InstallConfig, NodeConfig, for_workers};
 use muster_files::PRIVATE_MODE;
 use muster_messages::operator as wire;
 use muster_os::encryption;
 use muster_os::paths::is_muster_os;
 use muster_os::run::{remove_file, write_file};
 use muster_os::stored::{self, MachineDefinition};
+use muster_pki::Zeroizing;
+use muster_pki::token::Token;
+use muster_types::Role;
 use tonic::Status;
 
 use super::NodeCalls;
@@ -29,10 +32,19 @@ impl NodeCalls {
 
 fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFileReply, String> {
     // First: it goes only after the file is stored.
-    let is_pending =
-        std::fs::read_to_string(pending_node_file()).is_ok_and(|text| text == request.text);
-    let stored = MachineDefinition::read().ok_or("cannot read node.yaml")?;
-    let wanted = MachineDefinition { node_file: request.text, ..stored.clone() };
+    let pending = std::fs::read_to_string(pending_node_file());
+    let mut stored = MachineDefinition::read().ok_or("cannot read node.yaml")?;
+    let mut wanted = MachineDefinition { node_file: request.text, ..stored.clone() };
+    let own = stored.config()?;
+    if own.role == Role::Worker {
+        ConfigDocument::parse_without_token(&wanted.node_file)
+            .map_err(|error| error.in_file(stored::NODE_FILE))?;
+        // Both, so that they differ only in what a worker uses.
+        for definition in [&mut stored, &mut wanted] {
+            definition.node_file = for_this_worker(&definition.node_file, &own).to_string();
+        }
+    }
+    let is_pending = pending.is_ok_and(|text| text == wanted.node_file);
     let (before, after) = (stored.config()?, wanted.config()?);
     check_change(&before, &after)?;
     muster_os::host::network_problem(&after.host).map_or(Ok(()), Err)?;
@@ -59,6 +71,15 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
         removals: stored.removals(&wanted)?,
         lists_removals: true,
     })
+}
+
+/// A worker keeps its token. With a token of its own it also keeps the peers that came with that, unless the file
+/// names some: the cluster's file never had them.
+fn for_this_worker(text: &str, own: &NodeConfig) -> Zeroizing<String> {
+    let token = Some(own.token.expose().trim()).filter(|token| !token.is_empty());
+    let parsed = token.and_then(|token| token.parse::<Token>().ok());
+    let is_created = parsed.is_some_and(|token| token.id().is_join_only());
+    for_workers(text, token, if is_created { &own.discovery.static_peers } else { &[] })
 }
 
 /// Refuses what would keep a member from starting.

@@ -103,7 +103,7 @@ impl FormationPlanner {
                 "this node was reset or wiped; to found a new one, run `musterctl bootstrap --again`"
             }
             JoinOnlyReason::CreatedToken => {
-                "a token of `musterctl token create` founds none; machine.discovery.static or .dns must name a member"
+                "a token of `musterctl token create` founds none; a member must be on this link with mDNS, or in machine.discovery.static or .dns"
             }
         };
         Some(format!("a cluster to join: {reason}{}", self.unreachable_addresses()))

@@ -71,6 +71,7 @@ impl Node {
                 me: NodeId::from_bytes([n; 32]),
                 token_id: token_id.to_owned(),
                 founding_token_id: Arc::new(|| None),
+                wants_any_token: Arc::new(|| false),
                 interface_filter: Arc::new(|_, address| on_first_link(address)),
                 main_address: None,
             }),
@@ -381,6 +382,7 @@ fn member_with_another_token() -> MdnsSettings {
         me: NodeId::from_bytes([2; 32]),
         token_id: "created".to_owned(),
         founding_token_id: Arc::new(|| Some("founding".to_owned())),
+        wants_any_token: Arc::new(|| false),
         interface_filter: Arc::new(|_, _| true),
         main_address: None,
     }

@@ -121,7 +121,7 @@ fn the_file_of_workers_has_no_secret_but_their_token() {
     let key = "c2VzYW1lc2VzYW1lc2VzYW1lc2VzYW1lc2VzYW1lMTI=";
     plan.kubernetes = Some(("bundled".into(), crate::SecretText::new(key.to_owned())));
     let patch = "patches:\n  - {match: {name: a}, patch: {machine: {type: control-plane, token: abcdef.own}}}";
-    let text = for_workers(&plan.render().replace("patches:", patch), "abcdef.workers");
+    let text = for_workers(&plan.render().replace("patches:", patch), Some("abcdef.workers"), &[]);
     assert!(![SECRET, key, "abcdef.own"].iter().any(|secret| text.contains(secret)), "{}", *text);
     let config = parse(&text).unwrap().effective(&"a".parse().unwrap()).unwrap();
     assert_eq!((config.role, config.token.expose()), (Role::Worker, "abcdef.workers"));
