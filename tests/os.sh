@@ -20,6 +20,7 @@
 #   screen       the monitor, iPXE, another serial port, a late network card, a root that is not found
 #   platforms    NoCloud, and a metadata service; bad user data
 #   clocks       clocks that are hours apart or were never set, `time set`, and one node with a time server
+#   workers      a worker from its own medium and an adopted one get no secret; `os config` reaches the named node
 #
 # MUSTER_OS_IMAGES=DIR keeps the images, and builds only those that it lacks. The consoles of a failed part are in
 # target/reports. No machine has a route out.
