@@ -17,7 +17,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends the size in eight bytes, and then etcd's database or the newest saved snapshot. For the database, `musterd` is stopped
 /// meanwhile: also one that has failed starts its etcd again every few seconds. `consent` is asked before anything stops.
-pub fn send(is_snapshot: bool, to: &mut dyn Write, consent: impl FnOnce() -> Result<(), String>) -> Result<String, String> {
+pub fn send(
+    is_snapshot: bool,
+    to: &mut dyn Write,
+    consent: impl FnOnce() -> Result<(), String>,
+) -> Result<String, String> {
     let state = Path::new(DEFAULT_STATE_DIR);
     // Nothing is stopped on a node that has no database.
     let found = require_state().and_then(|_| newest(state, is_snapshot));

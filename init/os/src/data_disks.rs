@@ -108,7 +108,7 @@ pub(crate) fn check(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<St
 
 /// Returns the disks of the stored settings, and those of the cluster that are not stored yet.
 pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>, String> {
-    let stored = MachineDefinition::read().ok_or("cannot read node.yaml")?;
+    let stored = MachineDefinition::stored()?;
     let mut all = stored.config()?.host.disks.unwrap_or_default();
     for disk in of_cluster.into_iter().flatten() {
         if !all.contains(&disk) {

@@ -8,6 +8,7 @@ use muster_boot::Digest;
 use muster_types::text::{quoted, sanitize};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, makedev, statx};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
 use crate::data_disks;
 use crate::hardware::{self, Disk, MARKED};
@@ -15,7 +16,8 @@ use crate::run::{Attempted as _, names_in, read_text, settle};
 use crate::system_disk::booted_partition;
 
 /// What a wipe does.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct DiskWipe {
     /// The disk and what it has, for the operator.
     pub disk: String,

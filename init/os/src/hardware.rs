@@ -103,6 +103,11 @@ impl Disk {
         format!("`musterctl wipe disk {} -n NODE`", self.name())
     }
 
+    /// Returns the same command for a machine that is no member.
+    pub(crate) fn maintenance_wipe_command(&self) -> String {
+        format!("`musterctl os wipe ADDRESS --disk {}`", self.name())
+    }
+
     /// Returns true if it has only zeros at both ends.
     pub(crate) fn is_blank(&self) -> Result<bool, String> {
         let mut ends = vec![0; 2 * MARKED];

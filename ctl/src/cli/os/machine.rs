@@ -15,6 +15,7 @@ use muster_os::status::StateCode;
 use muster_pki::operator::OperatorIdentity;
 use muster_types::Role;
 use muster_types::text::sanitize;
+use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 use super::error::OsError;
@@ -182,6 +183,16 @@ impl MaintainedMachine {
         transfer: impl FnOnce(&mut dyn Transfer) -> io::Result<()>,
     ) -> Result<String, CommandFailure> {
         self.request_in(self.open()?, action, transfer)
+    }
+
+    /// Makes a request whose reply is JSON.
+    pub(super) fn request_json<T: DeserializeOwned>(
+        &self,
+        action: MaintenanceAction,
+    ) -> Result<T, CommandFailure> {
+        let invalid =
+            |_| OsError::Failed { address: self.address, why: "its answer is invalid".to_owned() };
+        Ok(serde_json::from_str(&self.request(action, |_| Ok(()))?).map_err(invalid)?)
     }
 
     pub(super) fn request_in(

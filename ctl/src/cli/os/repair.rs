@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use muster_backup::EtcdBackup;
+use muster_os::disk_wipe::DiskWipe;
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_types::OperatorKey;
 use muster_types::error::chain;
@@ -42,10 +43,15 @@ pub(crate) enum RepairCommand {
     #[command(after_help = "Examples:\n  musterctl os reboot 10.0.0.11")]
     Reboot(TargetMachine),
     /// Erase the state and the configuration of a machine in maintenance mode; its OS stays
-    #[command(after_help = "Examples:\n  musterctl os wipe 10.0.0.11")]
+    #[command(
+        after_help = "Examples:\n  musterctl os wipe 10.0.0.11\n  musterctl os wipe 10.0.0.11 --disk sdb"
+    )]
     Wipe {
         #[command(flatten)]
         machine: TargetMachine,
+        /// Make this other disk empty instead: its name, serial or WWID
+        #[arg(long, value_name = "DISK")]
+        disk: Option<String>,
         /// Do it without a question
         #[arg(long)]
         yes: bool,
@@ -120,7 +126,10 @@ impl RepairCommand {
                 machine.introduce()?;
                 (machine, MaintenanceAction::Reboot)
             }
-            Self::Wipe { machine, yes } => {
+            Self::Wipe { machine, disk: Some(disk), yes } => {
+                return Ok(out.show(&wipe_disk(&reach(machine)?, &disk, yes)?)?);
+            }
+            Self::Wipe { machine, disk: None, yes } => {
                 let machine = reach(machine)?;
                 machine.confirm(yes, "its keys, data and snapshots are erased", |name| {
                     format!("Erase the keys, etcd's data and snapshots, and the volumes of {name}?")
@@ -152,6 +161,23 @@ impl RepairCommand {
         }
         Ok(out.show(&MachineOutcome { address: machine.address.ip(), outcome })?)
     }
+}
+
+fn wipe_disk(
+    machine: &MaintainedMachine,
+    disk: &str,
+    yes: bool,
+) -> Result<MachineOutcome, CommandFailure> {
+    let request = |fingerprint| {
+        let action = MaintenanceAction::WipeDisk { disk: disk.to_owned(), fingerprint };
+        machine.request_json::<DiskWipe>(action)
+    };
+    let DiskWipe { disk, content, fingerprint, .. } = request(None)?;
+    machine.confirm(yes, &format!("this erases {disk}, which has {content}"), |name| {
+        format!("Erase {disk} of {name}, which has {content}?")
+    })?;
+    request(Some(fingerprint))?;
+    Ok(MachineOutcome { address: machine.address.ip(), outcome: format!("has wiped {disk}") })
 }
 
 /// A damaged file is kept: it may be all that is left.

@@ -6,11 +6,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use muster_os::maintenance::messages::MaintenanceAction;
 use muster_os::repair::{Deletion, RepairAction, SpaceReport};
 use muster_os::space::StateRoom;
-use serde::de::DeserializeOwned;
 
-use super::error::OsError;
 use super::machine::{MachineAccessOptions, MachineOutcome, MaintainedMachine, parse_address};
-use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
 use crate::context::ClusterContext;
 use crate::output::{Printer, Render, format_size, print_notice, table};
@@ -85,24 +82,24 @@ impl SpaceCommand {
             Self::Fsck { machine, yes } => (machine, RepairAction::CheckFileSystems, yes),
         };
         let machine = MaintainedMachine::new(address, access, context)?;
-        if let Some(loss) = loss(&action).filter(|_| !yes) {
-            // The session would time out during the question.
-            let name = machine.open()?.machine().name.clone();
-            confirm(yes, &loss, &format!("On {name} ({}), {loss}. Go on?", address.ip()))?;
+        if let Some(loss) = loss(&action) {
+            machine.confirm(yes, &loss, |name| format!("On {name}, {loss}. Go on?"))?;
         }
-        let request = || machine.request(MaintenanceAction::Repair(action.clone()), |_| Ok(()));
+        let repair = || MaintenanceAction::Repair(action.clone());
         let outcome = match action {
             RepairAction::Measure { .. } => {
-                return Ok(out.show(&decode::<SpaceReport>(address, &request()?)?)?);
+                return Ok(out.show(&machine.request_json::<SpaceReport>(repair())?)?);
             }
             RepairAction::Delete { .. } | RepairAction::DeleteLogs => loop {
-                let Deletion { room, is_partial } = decode(address, &request()?)?;
+                let Deletion { room, is_partial } = machine.request_json(repair())?;
                 if !is_partial {
                     break after_deletion(room);
                 }
                 print_notice(&format!("still deleting: {}", describe(room)));
             },
-            RepairAction::DeleteImages | RepairAction::CheckFileSystems => request()?,
+            RepairAction::DeleteImages | RepairAction::CheckFileSystems => {
+                machine.request(repair(), |_| Ok(()))?
+            }
         };
         Ok(out.show(&MachineOutcome { address: address.ip(), outcome })?)
     }
@@ -123,11 +120,6 @@ fn loss(action: &RepairAction) -> Option<String> {
             "the machine reboots, and the repair may drop damaged files".to_owned()
         }
     })
-}
-
-fn decode<T: DeserializeOwned>(address: SocketAddr, reply: &str) -> Result<T, OsError> {
-    serde_json::from_str(reply)
-        .map_err(|_| OsError::Failed { address, why: "its answer is invalid".to_owned() })
 }
 
 fn describe(room: StateRoom) -> String {

@@ -98,7 +98,7 @@ pub(super) fn choose<'a>(
         return Err(format!(
             "{summary} has data of machine.disks, so the system disk may be missing; attach that disk, or erase \
              this one: {}",
-            disk.wipe_command()
+            disk.maintenance_wipe_command()
         ));
     }
     if !request.install.wipe && !is_blank(disk)? {
@@ -114,7 +114,7 @@ pub(super) fn choose<'a>(
         return Err(format!(
             "{} has a node already; select that disk, with machine.install.wipe: true, or erase it first: {}",
             other.summary(),
-            other.wipe_command()
+            other.maintenance_wipe_command()
         ));
     }
     let is_by_chance = is_unconfirmed && naming != Naming::Description && !is_installed(disk);
@@ -285,7 +285,7 @@ mod tests {
             ("empty empty2", "", "several disks are empty"),
             ("broken empty", "", "cannot read"),
             ("data", "/dev/data wipe", "has data of machine.disks"),
-            ("data", "serial=data wipe", "`musterctl wipe disk data -n NODE`"),
+            ("data", "serial=data wipe", "`musterctl os wipe ADDRESS --disk data`"),
             ("data", "/dev/data wipe attended", "has data of machine.disks"),
             ("data", "serial=data attended", "has data; to overwrite it"),
             ("ceph", "/dev/ceph wipe", "has data and no operating system"),

@@ -91,6 +91,11 @@ pub enum MaintenanceAction {
     },
     /// Look at a full or damaged disk, or repair it.
     Repair(RepairAction),
+    /// Empty a disk other than the booted one. Without the fingerprint of an earlier reply it only describes the wipe.
+    WipeDisk {
+        disk: String,
+        fingerprint: Option<String>,
+    },
     /// Let the installed node consent to a new admin.
     RecoverAdmin {
         key: OperatorKey,
@@ -111,6 +116,10 @@ impl std::fmt::Debug for MaintenanceAction {
             Self::Apply { .. } => "apply",
             Self::Logs { .. } => "logs",
             Self::Wipe => "wipe",
+            Self::WipeDisk { disk, fingerprint: Some(_) } => {
+                return write!(f, "wipe disk {disk:?}");
+            }
+            Self::WipeDisk { .. } => "describe disk",
             Self::Reboot => "reboot",
             Self::Unblock => "unblock",
             Self::Backup { .. } => "backup",

@@ -7,7 +7,7 @@ use muster_os::{host, network};
 /// Applies the stored settings again: their selectors and patches may match only now.
 pub(crate) fn configure() -> Result<(), String> {
     let _lock = network::lock()?;
-    let config = MachineDefinition::read().and_then(|stored| stored.config().ok());
+    let config = MachineDefinition::stored().and_then(|stored| stored.config()).ok();
     let without_config = || {
         let seed = SystemDisk::find().map(|system| system.seed()).unwrap_or_default();
         PlatformFacts::read().network.with(seed.host_while_locked())

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
+use muster_os::disk_wipe::wipe_disk;
 use muster_os::maintenance::access::Caller;
 use muster_os::maintenance::clearance::{ActionRecord, Clearance};
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
@@ -112,6 +113,14 @@ pub(crate) fn carry_out(
             progress.phase = Phase::MustReboot("it is to be erased".to_owned());
             Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
         }
+        MaintenanceAction::WipeDisk { disk, fingerprint } => {
+            clear(&name, caller, false)?;
+            let wipe = wipe_disk(&disk, fingerprint.as_deref())?;
+            if fingerprint.is_some() && matches!(progress.phase, Phase::Failed(_)) {
+                progress.phase = Phase::Preparing;
+            }
+            serde_json::to_string_pretty(&wipe).cannot("encode the reply")
+        }
         MaintenanceAction::Unblock => {
             let markers = ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
             if !markers.iter().any(|marker| marker.exists()) {
@@ -190,7 +199,10 @@ fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<St
     check_new(&config)?;
     encryption::check(&config.install.recovery_keys)?;
     Ok(if is_live() {
-        format!("installs itself on {}, and reboots", install::choose_here(&config, true)?.summary())
+        format!(
+            "installs itself on {}, and reboots",
+            install::choose_here(&config, true)?.summary()
+        )
     } else if is_member() {
         format!("starts again as {}", config.name)
     } else {
