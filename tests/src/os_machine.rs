@@ -23,7 +23,7 @@ pub fn write_medium(cluster: &LabCluster, options: &[&str]) -> Result<String> {
         [&cluster.config, &built, &medium].map(|path| path.display().to_string());
     let line = ["os", "image", "--config", &config, "--from", &from, &to];
     cluster.ctl_bare(&[&line, options].concat())?.success()?;
-    Seed::read(&medium).node_file.context("the medium has no node.yaml")
+    Seed::read(&medium).map_err(Error::msg)?.node_file.context("the medium has no node.yaml")
 }
 
 /// Answers the broadcast on a host, until it is dropped.

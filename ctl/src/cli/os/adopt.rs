@@ -69,7 +69,7 @@ impl Adopt {
             let session = machine.open_as(config.role)?;
             let id = match session.provenance(&machine.operator) {
                 Some(Provenance::Machine { id, .. }) => id,
-                _ => ids.into_iter().next().unwrap_or_default(),
+                _ => ids.first().cloned().unwrap_or_default(),
             };
             let action = MaintenanceAction::Apply {
                 node_file: for_adoption((&text, &document), (&described.name, &ids), api).await?,

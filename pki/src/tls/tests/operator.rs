@@ -113,7 +113,7 @@ fn a_node_without_a_certificate_serves_no_operator() {
 fn only_the_undated_client_accepts_a_server_whose_clock_is_days_ahead() {
     use crate::tls::undated_operator_client_config as undated;
     let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
-    let later = now() + std::time::Duration::from_hours(72);
+    let later = now() + Duration::from_hours(72);
     let (certificate, key) =
         (ServerCertificate::issue(&authority, later).unwrap(), operator.public_key());
     let server = || {

@@ -70,7 +70,8 @@ pub(crate) fn carry_out(
             if refuses_removals && is_member() {
                 check_removals(&node_file)?;
             }
-            progress.upload = (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
+            progress.upload =
+                (!image.is_empty()).then(|| receive_image(&image, transfer)).transpose()?;
             // Without the cluster's settings, which may be what keeps it out of reach. A member gets them again, on trial.
             let mut definition = MachineDefinition::new(node_file);
             // No disk keeps it out of reach, and without them a worker would start its pods on the system disk.
@@ -93,26 +94,11 @@ pub(crate) fn carry_out(
             take_down(&name, caller)?;
             let installed = installed_disk().filter(|_| is_live());
             let plain = || Phase::MustReboot("an operator has asked for it".to_owned());
-            progress.phase = installed.map_or_else(plain, |disk| perform(machine, Effect::HandOver(disk.path), None));
+            progress.phase = installed
+                .map_or_else(plain, |disk| perform(machine, Effect::HandOver(disk.path), None));
             Ok("reboots".to_owned())
         }
-        MaintenanceAction::Wipe if machine.system.is_none() => Err(
-            "it does not run from its disk; to replace what is there, apply a configuration with machine.install.wipe: true"
-                .to_owned(),
-        ),
-        MaintenanceAction::Wipe => {
-            // An unusable state may be that of a member.
-            let was_member = is_member() || run_file(STORAGE_PROBLEM).exists();
-            let config = MachineDefinition::stored().and_then(|stored| stored.config()).ok().filter(|_| was_member);
-            take_down(&name, caller)?;
-            progress.phase = Phase::Preparing;
-            machine.update_seed(|seed| {
-                seed.must_erase = true;
-                seed.former_token = config.as_ref().map(stored::token_id).or(seed.former_token.take());
-            })?;
-            progress.phase = Phase::MustReboot("it is to be erased".to_owned());
-            Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
-        }
+        MaintenanceAction::Wipe => wipe(machine, &mut progress, || take_down(&name, caller)),
         MaintenanceAction::WipeDisk { disk, fingerprint } => {
             clear(&name, caller, false)?;
             let wipe = wipe_disk(&disk, fingerprint.as_deref())?;
@@ -122,7 +108,8 @@ pub(crate) fn carry_out(
             serde_json::to_string_pretty(&wipe).cannot("encode the reply")
         }
         MaintenanceAction::Unblock => {
-            let markers = ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
+            let markers =
+                ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
             if !markers.iter().any(|marker| marker.exists()) {
                 return Err("it is neither fenced nor held back for its newer data".to_owned());
             }
@@ -154,6 +141,32 @@ pub(crate) fn carry_out(
             Ok("starts its node, which then consents to the new admin".to_owned())
         }
     }
+}
+
+fn wipe(
+    machine: &Machine,
+    progress: &mut Progress,
+    take_down: impl FnOnce() -> Result<(), String>,
+) -> Result<String, String> {
+    if machine.system.is_none() {
+        return Err(
+            "it does not run from its disk; to replace what is there, apply a configuration with \
+                    machine.install.wipe: true"
+                .to_owned(),
+        );
+    }
+    // An unusable state may be that of a member.
+    let was_member = is_member() || run_file(STORAGE_PROBLEM).exists();
+    let config =
+        MachineDefinition::stored().and_then(|stored| stored.config()).ok().filter(|_| was_member);
+    take_down()?;
+    progress.phase = Phase::Preparing;
+    machine.update_seed(|seed| {
+        seed.must_erase = true;
+        seed.former_token = config.as_ref().map(stored::token_id).or(seed.former_token.take());
+    })?;
+    progress.phase = Phase::MustReboot("it is to be erased".to_owned());
+    Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
 }
 
 fn journal(previous: bool) -> Result<String, String> {

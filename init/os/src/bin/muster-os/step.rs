@@ -53,7 +53,7 @@ pub(crate) struct Facts {
     pub(crate) daemon: Option<Status>,
     pub(crate) storage: Storage,
     /// What the state partition lacks, if it is full.
-    pub(crate) space_problem: Option<String>,
+    pub(crate) space_problem: Option<&'static str>,
     /// What the platform makes the machine wait for.
     pub(crate) platform: Option<String>,
     pub(crate) config: Config,

@@ -169,6 +169,19 @@ fn the_code_of_the_daemon_decides_the_maintenance_mode_and_its_words_do_not() {
 }
 
 #[test]
+fn a_full_disk_opens_the_maintenance_mode_of_a_ready_member() {
+    let daemon = Some(Status::new(StateCode::Ready, "ready"));
+    for space_problem in [None, Some("full")] {
+        let facts = Facts { daemon: daemon.clone(), space_problem, ..Facts::default() };
+        let Step::Wait { is_in_maintenance, .. } = step(&Effect::Start.next_phase(Ok(())), &facts)
+        else {
+            panic!("an effect");
+        };
+        assert_eq!(is_in_maintenance, space_problem.is_some());
+    }
+}
+
+#[test]
 fn an_image_passes_once_the_daemon_speaks_and_arguments_once_the_node_is_ready() {
     use StateCode::{Joined, Ready, Stopped};
     let passed = |is_image, is_member| {
