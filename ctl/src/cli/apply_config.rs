@@ -8,7 +8,7 @@ use muster_os::maintenance::PORT;
 
 use super::config::{ApplyOptions, Layer, apply_path, apply_to_members};
 use super::failure::{CommandError, CommandFailure, ExitCode};
-use super::os::{Adopt, MachineAccessOptions, is_in_maintenance};
+use super::os::{Adopt, MachineAccessOptions, needs_adoption};
 use crate::client::{ApiClient, NodeArgument};
 use crate::output::Printer;
 
@@ -69,7 +69,7 @@ impl ApplyConfig {
         if access.code
             || access.insecure
             || access.recovery_key.is_some()
-            || addresses.first().is_some_and(|at| is_in_maintenance(*at))
+            || addresses.first().is_some_and(|at| needs_adoption(*at))
         {
             if addresses.len() != nodes.len().max(1)
                 || options.is_tentative()

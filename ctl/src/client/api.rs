@@ -21,7 +21,7 @@ use super::search::{self, SEARCH_TIME};
 use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
 use super::stagger::first_success;
-use super::{bootstrap, trust, worker_tokens};
+use super::{bootstrap, trust};
 use crate::context::{ClusterContext, ContextError, TrustAnchor};
 
 /// Default timeout of one call; `--timeout` overrides it.
@@ -276,7 +276,7 @@ impl ApiClient {
     fn after_call(&self) -> LocalBoxFuture<'static, ()> {
         // The clients for single nodes run in parallel, and after a call of this kind.
         let pending =
-            if self.node.is_none() { worker_tokens::pending(&self.context) } else { Vec::new() };
+            if self.node.is_none() { self.context.pending_worker_tokens() } else { Vec::new() };
         if pending.is_empty() {
             return Box::pin(async {});
         }

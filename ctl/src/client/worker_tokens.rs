@@ -7,13 +7,13 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::CreateTokenRequest;
-use muster_pki::token::{Token, TokenId};
+use muster_pki::token::Token;
 use muster_types::time::whole_millis;
 use zeroize::Zeroizing;
 
 use super::api::ApiClient;
 use super::error::{CallError, CallIdempotency};
-use crate::context::{ClusterContext, WORKER_TOKENS};
+use crate::context::WORKER_TOKENS;
 use crate::files::{self, FileError};
 use crate::output::print_notice;
 
@@ -22,14 +22,6 @@ const LIFETIME: Duration = Duration::from_hours(24);
 
 /// Bytes of a file: a verifier has two keys.
 const MAX_FILE: usize = 1024;
-
-/// Returns the files of the tokens that the cluster does not have yet.
-pub(super) fn pending(context: &ClusterContext) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(context.directory.join(WORKER_TOKENS)).into_iter().flatten();
-    // Another command may be writing a file under a temporary name.
-    let is_token = |path: &PathBuf| id_of(path).parse::<TokenId>().is_ok();
-    entries.flatten().map(|entry| entry.path()).filter(is_token).collect()
-}
 
 fn id_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()

@@ -204,6 +204,16 @@ pub(crate) struct TrustAnchor {
 }
 
 impl ClusterContext {
+    /// Returns the files of the workers' tokens that the cluster does not have yet.
+    pub(crate) fn pending_worker_tokens(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.directory.join(WORKER_TOKENS)).into_iter().flatten();
+        // Another command may be writing a file under a temporary name.
+        let is_token = |entry: &std::fs::DirEntry| {
+            entry.file_name().to_string_lossy().parse::<muster_pki::token::TokenId>().is_ok()
+        };
+        entries.flatten().filter(is_token).map(|entry| entry.path()).collect()
+    }
+
     /// Reads the context in a directory; `path` may also be its `context.yaml`.
     pub(crate) fn load(path: &Path, name: &str) -> Result<Self, ContextError> {
         // The path may name the directory, or its context.yaml.

@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use muster_messages::AuditAction;
 use muster_os::maintenance::access::Caller;
-use muster_os::maintenance::clearance::{ActionRecord, Clearance, SLOT_TIMEOUT, SOCKET};
+use muster_os::maintenance::clearance::{
+    ActionEffect, ActionRecord, Clearance, SLOT_TIMEOUT, SOCKET,
+};
 use muster_os::stored::MachineDefinition;
 use muster_os::system_disk::SystemDisk;
 use muster_os::{admins, paths};
 use muster_state::command::{RecordAudit, RequestId};
 use muster_state::feature_level::SLOT_HOLDS;
-use muster_state::rollout::SlotOperation;
+use muster_state::rollout::{SlotOperation, maintenance_obstacle};
 use muster_state::{AuditEntry, ObservedEvent, view};
+use muster_types::error::chain;
 use muster_types::{OperatorKey, Role};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -26,6 +29,8 @@ use super::own_hold::OwnHold;
 use crate::audit::{deferred, events};
 use crate::health::node_status::NodeStatusProvider;
 use crate::health::status::readiness::DAMAGE_ADVICE;
+use crate::machine::calls::NodeCalls;
+use crate::rollout::observer::RolloutObserver;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -33,9 +38,10 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until `stop`. On another system it does nothing.
-pub(crate) async fn run(node: Arc<NodeStatusProvider>, stop: CancellationToken) {
+pub(crate) async fn run(calls: Arc<NodeCalls>, stop: CancellationToken) {
     if paths::is_muster_os() {
-        let all = async { tokio::join!(follow_admins(&node), serve(&node), record_waiting(&node)) };
+        let node = &calls.status;
+        let all = async { tokio::join!(follow_admins(node), serve(&calls), record_waiting(node)) };
         stop.run_until_cancelled(Box::pin(all)).await;
     }
     stop.cancelled().await;
@@ -75,44 +81,82 @@ fn record_admins(admins: Vec<OperatorKey>, is_worker: bool) -> Result<(), String
     })
 }
 
-async fn serve(node: &NodeStatusProvider) {
+async fn serve(calls: &Arc<NodeCalls>) {
     std::fs::remove_file(SOCKET).ok(); // that of the process before
     let listener = match UnixListener::bind(SOCKET) {
         Ok(listener) => listener,
-        Err(error) => return warn!(%error, "maintenance actions cannot take the disruption slot"),
+        Err(error) => {
+            return warn!(
+                error = chain(&error),
+                "maintenance actions cannot take the disruption slot"
+            );
+        }
     };
     loop {
-        if let Err(error) = async { answer(node, listener.accept().await?.0).await }.await {
-            warn!(%error, "cannot answer the agent of Muster OS");
+        if let Err(error) = async { answer(calls, listener.accept().await?.0).await }.await {
+            warn!(error = chain(&error), "cannot answer the agent of Muster OS");
             sleep(INTERVAL).await;
         }
     }
 }
 
-async fn answer(node: &NodeStatusProvider, socket: UnixStream) -> std::io::Result<()> {
+async fn answer(calls: &Arc<NodeCalls>, socket: UnixStream) -> std::io::Result<()> {
     let (mut socket, mut line) = (BufReader::new(socket), String::new());
     timeout(RECORD_TIMEOUT, socket.read_line(&mut line)).await??;
     let action: ActionRecord = serde_json::from_str(&line)?;
-    let permitted = if action.disrupts { permit_disruption(node).await } else { Ok(()) };
-    let clearance = match permitted {
-        Err(why) => Clearance::Refused(why),
-        Ok(()) if record(node, &action).await => Clearance::Recorded,
-        Ok(()) => Clearance::Unrecorded,
+    let (clearance, hold) = match Box::pin(permit(calls, action.effect)).await {
+        Err(why) => (Clearance::Refused(why), None),
+        Ok(hold) if record(&calls.status, &action).await => (Clearance::Recorded, hold),
+        Ok(hold) => (Clearance::Unrecorded, hold),
     };
-    socket.write_all(format!("{}\n", serde_json::to_string(&clearance)?).as_bytes()).await
+    socket
+        .write_all(
+            format!(
+                "{}
+",
+                serde_json::to_string(&clearance)?
+            )
+            .as_bytes(),
+        )
+        .await?;
+    // This process is stopped next, after its pods. The leader frees the hold once the node's etcd answers again.
+    if let Some(hold) = hold {
+        tokio::select! {
+            () = hold.keep() => {}
+            _ = socket.read_line(&mut line) => {}
+        }
+    }
+    Ok(())
 }
 
-async fn permit_disruption(node: &NodeStatusProvider) -> Result<(), String> {
+/// Takes the slot for an action that stops this node, and checks that the others can do without it.
+async fn permit(calls: &Arc<NodeCalls>, effect: ActionEffect) -> Result<Option<OwnHold>, String> {
+    let node = &calls.status;
+    let Some(group) = node.status.group().filter(|_| effect >= ActionEffect::Stops) else {
+        return Ok(None);
+    };
     if node.status.get(|status| status.log_damage.is_some()) {
         return Err(format!("its Raft log is damaged, and the cluster needs it: {DAMAGE_ADVICE}"));
     }
-    let Some(group) = node.status.group().filter(|it| it.state().feature_level() >= SLOT_HOLDS)
-    else {
-        return Ok(());
-    };
-    let operation = SlotOperation::Restart { unit: "etcd".to_owned() };
-    // This process is stopped next. The leader frees the hold once the node's etcd answers again.
-    OwnHold::take(group, operation, SLOT_TIMEOUT, || false).await.map(drop)
+    let mut hold = None;
+    if group.state().feature_level() >= SLOT_HOLDS {
+        let operation = SlotOperation::Restart { unit: "etcd".to_owned() };
+        hold = OwnHold::take(group.clone(), operation, SLOT_TIMEOUT, || false).await?;
+    }
+    let (state, mut observer) =
+        (group.state(), RolloutObserver::new(&group, &node.endpoint, calls));
+    // Without a leader there is no observation, and the action may be the repair.
+    let Ok(found) = observer.observe(&state, None, []).await else { return Ok(hold) };
+    let is_lasting = effect == ActionEffect::Erases;
+    match maintenance_obstacle(&state, &found.evidence, &group.me(), is_lasting) {
+        None => Ok(hold),
+        Some(why) => {
+            if let Some(hold) = hold {
+                hold.free().await;
+            }
+            Err(why)
+        }
+    }
 }
 
 /// Records the actions that took place without a leader.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_state::Command;
 use muster_state::command::{AuditActor, SlotChange, TakeSlot};
-use muster_state::rollout::{HoldPhase, SlotOperation};
+use muster_state::rollout::{HOLD_TIMEOUT, HoldPhase, SlotOperation};
 use muster_types::error::chain;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A hold of this node. If it is dropped, the leader frees it once the node's etcd answers.
 pub(super) struct OwnHold {
     group: RaftGroup,
-    nonce: u64,
+    take: TakeSlot,
 }
 
 impl OwnHold {
@@ -42,7 +42,7 @@ impl OwnHold {
                 other => other,
             };
             let obstacle = match outcome {
-                Ok(Ok(())) => return Ok(Some(Self { group, nonce })),
+                Ok(Ok(())) => return Ok(Some(Self { group, take })),
                 Ok(Err(refusal)) => refusal.to_string(),
                 // The holder of the slot may have been the leader, so an election is waited for.
                 Err(_)
@@ -61,9 +61,29 @@ impl OwnHold {
         }
     }
 
+    /// Keeps the slot for as long as it is polled. A hold expires, so each is replaced by a new one in time.
+    pub(super) async fn keep(mut self) {
+        loop {
+            sleep(HOLD_TIMEOUT / 3).await;
+            let next = TakeSlot { nonce: rand::random(), ..self.take.clone() };
+            let taken =
+                self.group.propose(Command::ChangeSlot(SlotChange::Take(next.clone()))).await;
+            if taken.is_ok_and(|outcome| outcome.into_result().is_ok()) {
+                self.free().await;
+                self.take = next;
+            }
+        }
+    }
+
+    /// Ends a hold under which nothing has gone down.
+    pub(super) async fn free(&self) {
+        let change = SlotChange::Free { nonce: self.take.nonce };
+        self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
+    }
+
     /// Ends the trial. The node keeps the slot until its etcd answers.
     pub(super) async fn leave(self) {
-        let change = SlotChange::Advance { nonce: self.nonce, phase: HoldPhase::Returning };
+        let change = SlotChange::Advance { nonce: self.take.nonce, phase: HoldPhase::Returning };
         self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
     }
 }

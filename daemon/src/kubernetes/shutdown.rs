@@ -48,6 +48,9 @@ pub(crate) async fn stop_pods(node_calls: &NodeCalls) {
 }
 
 async fn is_going_down(node_calls: &NodeCalls) -> bool {
+    if std::path::Path::new(muster_os::paths::GOING_DOWN).exists() {
+        return true;
+    }
     // Muster OS boots its other image only after `musterd` has ended.
     if muster_os::paths::is_muster_os()
         && let Some(slots) = node_calls.disruptions.upgrades.status().await

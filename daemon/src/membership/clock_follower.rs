@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, select_ok};
 use muster_messages::hello::{ClockSample, RenewRequest};
+use muster_pki::inspect::describe;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::error::chain;
 use muster_types::{NodeId, UnixMillis};
@@ -127,7 +128,9 @@ impl ClockFollower {
         let (own, control_plane) = (clock_control::sample()?, trust.control_plane().count());
         let mut clocks: Vec<_> = readings.iter().flatten().map(|one| one.beside(&own)).collect();
         clocks.extend((readings.len() < control_plane).then_some(own));
-        let Some(chosen) = (Poll { clocks, control_plane, is_early }).choose() else {
+        let authorities = trust.credentials.iter().flat_map(|own| own.bundle().certificates());
+        let expiry = authorities.filter_map(|one| Some(describe(one).ok()?.not_after.into())).max();
+        let Some(chosen) = (Poll { clocks, control_plane, is_early, expiry }).choose() else {
             return clock_control::coast().map(|()| false);
         };
         let generation = own.generation.max(chosen.generation).max(1);

@@ -322,6 +322,9 @@ async fn a_certificate_of_a_foreign_authority_is_rejected() -> Test {
         }
     }
     certify(known, chain(&ours, known), &ours);
+    // Only a member gets the configuration.
+    lab.admit(3).await;
+    lab.group(0).catch_up().await?;
     for (call, _) in NODE {
         let code = call_node!(known.client(target), *call);
         let is_heard = !is_refusal(code) && code != Code::Unavailable;

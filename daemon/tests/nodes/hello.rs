@@ -12,7 +12,7 @@ use muster_messages::hello::{
 };
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
-use muster_state::command::{RemoveMember, RevokeToken};
+use muster_state::command::{MemberReport, RemoveMember, RevokeToken};
 use muster_state::{AuditActor, Command, view};
 use muster_transport::endpoint::{ClusterTrust, RpcCaller};
 use muster_transport::hello::{HelloHandler as _, HelloSession, ProveError};
@@ -85,8 +85,16 @@ fn reason(outcome: join_reply::Outcome) -> Reason {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_founding_token_admits_either_role_and_again_without_harm() -> Test {
+async fn at_the_first_level_the_founding_token_admits_either_role_and_again_without_harm() -> Test {
     let lab = lab().await;
+    let early = me(&lab, 3, lab.nodes[3].plan.name.as_str(), Role::ControlPlane);
+    assert_eq!(reason(join(&lab, 3, &lab.token, early).await?), Reason::AwaitsAdmin);
+    for at in 0..3 {
+        let Command::Report(report) = lab.numbered_write(7) else { unreachable!() };
+        let (node, addresses) = (lab.id(at), vec![lab.nodes[at].plan.address]);
+        let report = MemberReport { node, addresses, ..report };
+        lab.group(0).propose(Command::Report(report)).await?.into_result()?;
+    }
     for (at, role) in [(3, Role::ControlPlane), (4, Role::Worker), (4, Role::Worker)] {
         let request = me(&lab, at, lab.nodes[at].plan.name.as_str(), role);
         let outcome = join(&lab, at, &lab.token, request).await?;

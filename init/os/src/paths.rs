@@ -27,6 +27,9 @@ pub const RUN: &str = "/run/muster-os";
 /// The [`crate::status::Status`] of `musterd`: what it waits for, or why it has stopped.
 pub const STATUS: &str = "/run/muster-os/status";
 
+/// Exists while the agent stops `musterd` for a reboot.
+pub const GOING_DOWN: &str = "/run/muster-os/going-down";
+
 /// The seed, and the small files of the image. Only a live system has it.
 pub const LIVE: &str = "/run/muster-live";
 

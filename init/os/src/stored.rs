@@ -260,6 +260,20 @@ pub fn admins(config: &NodeConfig) -> Vec<OperatorKey> {
     admins.map(|admin| admin.key).collect()
 }
 
+/// Refuses a file that would give a member another role or cluster.
+pub fn check_same_member(before: &NodeConfig, after: &NodeConfig) -> Result<(), String> {
+    if before.role != after.role {
+        return Err(format!(
+            "the file makes it a {}; to change its role, use `musterctl reset`",
+            after.role
+        ));
+    }
+    if before.cluster.name != after.cluster.name {
+        return Err(format!("the file is for the cluster {}", after.cluster.name));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

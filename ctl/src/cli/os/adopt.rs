@@ -66,14 +66,16 @@ impl Adopt {
                         .await?,
                 );
             }
-            let session = machine.open_as(config.role)?;
+            // First: a session would time out while the cluster is asked.
+            let (role, node_file) = for_adoption((&text, &document), &described, api).await?;
+            let session = machine.open_as(role)?;
             let id = match session.provenance(&machine.operator) {
                 Some(Provenance::Machine { id, .. }) => id,
                 _ => ids.first().cloned().unwrap_or_default(),
             };
             let action = MaintenanceAction::Apply {
-                node_file: for_adoption((&text, &document), (&described.name, &ids), api).await?,
-                image_key: machine_key(&image_key(&machine.operator), &id, config.role),
+                node_file,
+                image_key: machine_key(&image_key(&machine.operator), &id, role),
                 image: release.iter().flat_map(OsRelease::files).collect(),
                 refuses_removals: !self.yes,
             };

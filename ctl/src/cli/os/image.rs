@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use muster_config::{ConfigDocument, MAX_BYTES, for_workers, without_window};
+use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
 use muster_os::admins;
 use muster_os::maintenance::proof::image_key;
 use muster_os::platform::{MetadataUrl, Platform};
@@ -19,7 +19,7 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::error::OsError;
-use super::worker_file::control_plane_addresses;
+use super::worker_file::{control_plane_addresses, for_new_machines};
 use crate::cli::failure::CommandFailure;
 use crate::cli::{parse, token};
 use crate::client::ApiClient;
@@ -104,26 +104,6 @@ pub(super) fn read_node_file(
     config.check_blanks().map_err(invalid)?;
     check_for_os(&config).map_err(OsError::Config)?;
     Ok((text, document))
-}
-
-/// Returns the text of a `node.yaml` for new machines. Once the context has met that cluster, they must only join it.
-pub(super) fn for_new_machines(
-    text: &str,
-    document: &ConfigDocument,
-    context: Option<&ClusterContext>,
-) -> String {
-    let has_met = |cluster: &str| {
-        let known = context.map(|context| &context.description);
-        known.is_some_and(|known| known.cluster_id.is_some() && known.cluster_name == cluster)
-    };
-    match document.effective(&document.hostname().unwrap_or_else(|| hardware_name(&[]))) {
-        Ok(config)
-            if config.cluster.bootstrap_window.is_some() && has_met(&config.cluster.name) =>
-        {
-            without_window(text).to_string()
-        }
-        _ => text.to_owned(),
-    }
 }
 
 impl Image {

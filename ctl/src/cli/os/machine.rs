@@ -68,9 +68,9 @@ pub(super) fn open_envelope(envelope: &str, key_file: &Path) -> Result<DiskSecre
     Ok(secret.map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why })?)
 }
 
-/// Returns true if the machine at this address answers in maintenance mode.
-pub(crate) fn is_in_maintenance(address: SocketAddr) -> bool {
-    describe(address, TIMEOUT / 3).is_ok()
+/// Returns true if the machine at this address answers in maintenance mode, and is no ready member. One with a full disk is both.
+pub(crate) fn needs_adoption(address: SocketAddr) -> bool {
+    describe(address, TIMEOUT / 3).is_ok_and(|machine| machine.state_code != StateCode::Ready)
 }
 
 /// A machine, and the credentials for it.

@@ -16,7 +16,7 @@ use clap::Subcommand;
 pub(crate) use self::adopt::Adopt;
 pub(crate) use self::discover::{Discover, FoundMachine};
 pub(crate) use self::image::{find_image, write_disk};
-pub(crate) use self::machine::{MachineAccessOptions, is_in_maintenance};
+pub(crate) use self::machine::{MachineAccessOptions, needs_adoption};
 pub(crate) use self::recovery::add_encryption;
 use super::failure::CommandFailure;
 use crate::client::ApiClient;

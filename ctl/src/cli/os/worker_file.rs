@@ -1,17 +1,18 @@
 //! The `node.yaml` of a machine that is to be a worker: a token of its own, and no secret of the control plane.
 
-use muster_config::{ConfigDocument, NodeConfig, for_workers};
+use muster_config::{ConfigDocument, NodeConfig, for_workers, without_window};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::{Member, MembersReply};
+use muster_os::maintenance::messages::MachineDescription;
 use muster_os::stored::hardware_name;
 use muster_pki::token::Token;
 use muster_types::Role;
 
 use super::error::OsError;
-use super::image::for_new_machines;
 use crate::cli::failure::CommandFailure;
 use crate::client::search::allow_search;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
+use crate::context::ClusterContext;
 use crate::output::print_notice;
 
 /// Static peers of a worker. A control plane has no more founders.
@@ -32,6 +33,26 @@ pub(super) fn control_plane_addresses(
     Ok(addresses.take(MAX_PEERS).map(|address| address.to_string()).collect())
 }
 
+/// Returns the text of a `node.yaml` for new machines. Once the context has met that cluster, they must only join it.
+pub(super) fn for_new_machines(
+    text: &str,
+    document: &ConfigDocument,
+    context: Option<&ClusterContext>,
+) -> String {
+    let has_met = |cluster: &str| {
+        let known = context.map(|context| &context.description);
+        known.is_some_and(|known| known.cluster_id.is_some() && known.cluster_name == cluster)
+    };
+    match document.effective(&document.hostname().unwrap_or_else(|| hardware_name(&[]))) {
+        Ok(config)
+            if config.cluster.bootstrap_window.is_some() && has_met(&config.cluster.name) =>
+        {
+            without_window(text).to_string()
+        }
+        _ => text.to_owned(),
+    }
+}
+
 fn check_cluster(config: &NodeConfig, of_context: &str) -> Result<(), OsError> {
     if config.cluster.name == of_context {
         return Ok(());
@@ -43,16 +64,17 @@ fn check_cluster(config: &NodeConfig, of_context: &str) -> Result<(), OsError> {
     )))
 }
 
-/// Returns the `node.yaml` for a machine in maintenance mode that has proved itself. `document` is that of `text` on
-/// this machine. `name` is the one that the machine reports; empty if it has none yet.
+/// Returns the role and the `node.yaml` for a machine in maintenance mode that has proved itself. `document` is that of
+/// `text` on this machine.
 ///
-/// A machine is a worker if the file says so, or if the cluster has a worker of its name: the medium of `os image
-/// --worker` makes workers of machines for which the cluster's file has another role.
+/// A machine is a worker if the file or the machine says so, or if the cluster has a worker of its name: the medium of
+/// `os image --worker` makes workers of machines for which the cluster's file has another role.
 pub(super) async fn for_adoption(
     (text, document): (&str, &ConfigDocument),
-    (name, ids): (&str, &[String]),
+    machine: &MachineDescription,
     api: &mut ApiClient,
-) -> Result<String, CommandFailure> {
+) -> Result<(Role, String), CommandFailure> {
+    let (name, ids) = (machine.name.as_str(), &machine.hardware_ids());
     let effective = document.hostname().or_else(|| name.parse().ok());
     let config = document.effective(&effective.unwrap_or_else(|| hardware_name(ids)));
     let config = config.map_err(|error| OsError::Config(error.to_string()))?;
@@ -62,10 +84,11 @@ pub(super) async fn for_adoption(
     let token = config.token.expose().trim();
     let is_created = token.parse::<Token>().is_ok_and(|token| token.id().is_join_only());
     if config.role == Role::Worker && is_created {
-        return Ok(for_workers(text, Some(token), &[]).to_string());
+        return Ok((Role::Worker, for_workers(text, Some(token), &[]).to_string()));
     }
-    if config.role != Role::Worker && !may_be_member {
-        return Ok(for_new_machines(text, document, Some(api.context())));
+    let is_worker = config.role == Role::Worker || machine.is_worker;
+    if !is_worker && !may_be_member {
+        return Ok((config.role, for_new_machines(text, document, Some(api.context()))));
     }
     check_cluster(&config, &own.cluster_name)?;
     allow_search(api.context())?;
@@ -73,15 +96,13 @@ pub(super) async fn for_adoption(
     api.set_timeout(api.timeout().min(CALL_TIMEOUT));
     let members = match api.list_members().await {
         Ok(members) => Some(members),
-        Err(error) if error.is_transient() || config.role != Role::Worker => None,
+        Err(error) if error.is_transient() || !is_worker => None,
         Err(CallError::NoEndpoint) => None,
         Err(error) => return Err(error.into()),
     };
     let is_this_worker = |one: &Member| one.name == name && one.role() == NodeRole::Worker;
-    if config.role != Role::Worker
-        && !members.iter().flat_map(|all| &all.members).any(is_this_worker)
-    {
-        return Ok(for_new_machines(text, document, Some(api.context())));
+    if !is_worker && !members.iter().flat_map(|all| &all.members).any(is_this_worker) {
+        return Ok((config.role, for_new_machines(text, document, Some(api.context()))));
     }
     let peers = members.as_ref().map(|all| control_plane_addresses(all, document)).transpose()?;
     let token = Token::generate_join_only();
@@ -93,5 +114,6 @@ pub(super) async fn for_adoption(
             config.name
         ));
     }
-    Ok(for_workers(text, Some(&token.expose()), &peers.unwrap_or_default()).to_string())
+    let file = for_workers(text, Some(&token.expose()), &peers.unwrap_or_default());
+    Ok((Role::Worker, file.to_string()))
 }

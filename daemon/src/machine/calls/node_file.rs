@@ -84,15 +84,7 @@ fn for_this_worker(text: &str, own: &NodeConfig) -> Zeroizing<String> {
 
 /// Refuses what would keep a member from starting.
 fn check_change(before: &NodeConfig, after: &NodeConfig) -> Result<(), String> {
-    if before.role != after.role {
-        return Err(format!(
-            "the file makes it a {}; to change its role, use `musterctl reset`",
-            after.role
-        ));
-    }
-    if before.cluster.name != after.cluster.name {
-        return Err(format!("the file is for the cluster {}", after.cluster.name));
-    }
+    stored::check_same_member(before, after)?;
     encryption::check(&after.install.recovery_keys)?;
     stored::check_image(after)
 }

@@ -16,6 +16,8 @@ pub(super) struct Poll {
     pub(super) control_plane: usize,
     /// Further nodes may still be booting.
     pub(super) is_early: bool,
+    /// The end of the last machine authority. No certificate is valid after it.
+    pub(super) expiry: Option<UnixMillis>,
 }
 
 impl Poll {
@@ -24,6 +26,9 @@ impl Poll {
     pub(super) fn choose(mut self) -> Option<ClockSample> {
         let answers = self.clocks.len();
         self.clocks.retain(|clock| UnixMillis::from_millis(clock.time_ms).is_plausible());
+        // Nodes that followed a clock beyond it could not even reach each other to set the time again.
+        let expiry = self.expiry.map_or(i64::MAX, UnixMillis::as_millis);
+        self.clocks.retain(|clock| clock.has_ntp || clock.time_ms < expiry);
         let rank =
             |clock: &ClockSample| (clock.has_ntp, if clock.has_ntp { 1 } else { clock.generation });
         let best = self.clocks.iter().map(rank).max()?;
@@ -57,7 +62,10 @@ mod tests {
             ClockSample { time_ms, has_ntp: rank == "ntp", generation: rank.parse().unwrap_or(0) }
         };
         let clocks = clocks.split_whitespace().map(clock).collect();
-        Poll { clocks, control_plane, is_early }.choose().map(|one| (one.time_ms - TODAY) / HOUR)
+        let expiry = Some(UnixMillis::from_millis(TODAY + 1000 * HOUR));
+        Poll { clocks, control_plane, is_early, expiry }
+            .choose()
+            .map(|one| (one.time_ms - TODAY) / HOUR)
     }
 
     #[test]
@@ -74,6 +82,8 @@ mod tests {
             ("an admin has set one", "8/1 8/1 0/7", 3, Some(0)),
             ("one was paused", "-1/1 0/1", 3, Some(0)),
             ("two were never set", "unset/0 unset/0 0/0", 3, Some(0)),
+            ("one is beyond the authorities", "5000/0 0/0", 3, Some(0)),
+            ("and has run all along", "5000/1 0/0", 2, Some(0)),
             ("none was ever set", "unset/0 unset/0 unset/0", 3, None),
         ] {
             for is_early in [true, false] {

@@ -341,8 +341,8 @@ impl MemberRuntime {
             }),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
-        let node = Arc::clone(&self.node_calls.status);
-        member_tasks.tasks.spawn("maintenance", maintenance::run(node, member_tasks.stop.clone()));
+        let calls = Arc::clone(&self.node_calls);
+        member_tasks.tasks.spawn("maintenance", maintenance::run(calls, member_tasks.stop.clone()));
     }
 
     /// Starts the tasks that serve metrics and send logs. Neither can stop the node.

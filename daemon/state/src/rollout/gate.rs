@@ -145,6 +145,31 @@ pub fn obstacles_of_holder(
     obstacles(state, observed, node, (SettleTime(Duration::ZERO), allow_outage))
 }
 
+/// Returns the reason why a repair must not stop a control-plane node; `is_lasting`: for good. A group that has no
+/// majority loses none. One or two voters never tolerate a stop, so they are refused only what they cannot undo.
+pub fn maintenance_obstacle(
+    state: &ClusterState,
+    evidence: &QuorumEvidence,
+    node: &NodeId,
+    is_lasting: bool,
+) -> Option<String> {
+    let etcd = state.etcd().observed_voters(|id| evidence.etcd_answers(id));
+    [("Raft", evidence.raft_voters()), ("etcd", etcd)].into_iter().find_map(|(group, voters)| {
+        if voters.len() == 1 || !voters.has_quorum() || voters.has_quorum_without(node) {
+            return None;
+        }
+        let (name, silent) = (state.name_or_id(node), voters.silent().next());
+        let next = match silent.map(|id| state.name_or_id(id)) {
+            Some(other) => {
+                format!("{other} does not answer; start it, or run `musterctl node remove {other}`")
+            }
+            None if is_lasting => format!("run `musterctl node remove {name}` first"),
+            None => return None,
+        };
+        Some(format!("without {name}, {group} would lose its majority: {next}"))
+    })
+}
+
 /// Returns the reasons why `node` must not start the rollout that restarts its kubelet. No person has asked for
 /// that rollout, and it holds back all others. So it begins only if it can end at once. It stops no voter.
 pub fn kubelet_obstacles(

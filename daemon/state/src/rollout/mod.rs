@@ -45,7 +45,7 @@ pub use convergence::{BehindNode, Convergence};
 pub use drain::DrainState;
 pub use gate::{
     DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
-    kubelet_obstacles, obstacles, obstacles_of_holder,
+    kubelet_obstacles, maintenance_obstacle, obstacles, obstacles_of_holder,
 };
 pub use slot::{HOLD_TIMEOUT, SlotClaim, SlotHold};
 pub use slot_operation::{HoldPhase, SlotOperation};

@@ -233,3 +233,28 @@ fn the_deadline_and_the_permission_of_an_updater_exclude_each_other() {
     raise(&mut older, 3);
     assert_eq!(end(&older), None, "it may have got its permission before the raise");
 }
+
+#[test]
+fn a_repair_stops_no_voter_that_a_working_majority_needs() {
+    // The nodes, those that answer, and whether node 1 may stop for a while and for good.
+    for (nodes, answering, expected) in [
+        (3, 3, [true, true]),
+        (3, 2, [false, false]),
+        (3, 1, [true, true]),
+        (5, 4, [true, true]),
+        (2, 2, [true, false]),
+        (1, 1, [true, true]),
+    ] {
+        let evidence = crate::QuorumEvidence {
+            leader: id(1),
+            voters: (1..=nodes).map(id).collect(),
+            acknowledged: (1..=answering).map(id).collect(),
+            etcd_silent: [].into(),
+        };
+        let state = cluster(nodes).state;
+        let allowed = [false, true].map(|is_lasting| {
+            maintenance_obstacle(&state, &evidence, &id(1), is_lasting).is_none()
+        });
+        assert_eq!(allowed, expected, "{answering} of {nodes}");
+    }
+}

@@ -6,6 +6,7 @@ use muster_types::OperatorKey;
 use serde::{Deserialize, Serialize};
 
 use super::messages::MaintenanceAction;
+use crate::repair::RepairAction;
 
 /// Who may use a machine, and how it proves itself.
 pub struct MachineAccess {
@@ -59,7 +60,7 @@ impl MachineAccess {
         action: &MaintenanceAction,
         caller: Caller,
     ) -> Option<&'static str> {
-        use MaintenanceAction::{Backup, Logs, Reboot, RecoverAdmin, Unlock, Wipe};
+        use MaintenanceAction::{Backup, Logs, Reboot, RecoverAdmin, Repair, Unlock, Wipe};
         let Caller { has_code, has_recovery_key, .. } = caller;
         let has_key = caller.key.is_some_and(|key| self.operators.contains(&key));
         let is_admin = has_recovery_key || has_key && (has_code || !self.has_stale_operators);
@@ -75,6 +76,8 @@ impl MachineAccess {
                 Some("a backup needs both an admin's key and the code")
             }
             _ if is_admin => None,
+            // Its configuration does not mount, so it knows neither an admin nor its passphrase.
+            (Repair(RepairAction::CheckFileSystems), DiskAccess::Open(None)) if has_code => None,
             (Logs { .. } | Reboot | Wipe, _)
             | (_, DiskAccess::Plain | DiskAccess::Locked { .. })
                 if has_code =>

@@ -29,13 +29,25 @@ const WAITING: &str = "maintenance";
 const MAX_WAITING: usize = 128;
 const MAX_WAITING_READS: usize = 32;
 
+/// What an action does to the node. Each includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ActionEffect {
+    Reads,
+    Changes,
+    /// `musterd` stops, and the pods go on.
+    Stops,
+    Reboots,
+    /// The node does not come back.
+    Erases,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActionRecord {
     pub action: String,
     pub caller: Caller,
-    /// The node goes down for it.
-    pub disrupts: bool,
+    pub effect: ActionEffect,
     /// Milliseconds since 1970. It orders the records, and tells a repetition.
     pub time: i64,
 }
@@ -51,25 +63,27 @@ pub enum Clearance {
 }
 
 impl ActionRecord {
-    /// Returns the cluster's answer, as far as `musterd` runs and reaches it.
-    pub fn ask(&self) -> Clearance {
+    /// Returns the cluster's answer, as far as `musterd` runs and reaches it. `musterd` keeps the slot while the socket is open.
+    pub fn ask(&self) -> (Clearance, Option<UnixStream>) {
         let ask = || {
             let mut socket = UnixStream::connect(SOCKET)?;
-            let wait = if self.disrupts { SLOT_TIMEOUT } else { Duration::ZERO };
+            let wait =
+                if self.effect >= ActionEffect::Stops { SLOT_TIMEOUT } else { Duration::ZERO };
             socket.set_read_timeout(Some(wait + ANSWER_TIMEOUT))?;
             writeln!(socket, "{}", serde_json::to_string(self)?)?;
             let mut line = String::new();
-            BufReader::new(socket).read_line(&mut line)?;
-            std::io::Result::Ok(serde_json::from_str(&line)?)
+            BufReader::new(&socket).read_line(&mut line)?;
+            std::io::Result::Ok((serde_json::from_str(&line)?, Some(socket)))
         };
-        ask().unwrap_or(Clearance::Unrecorded)
+        ask().unwrap_or((Clearance::Unrecorded, None))
     }
 
     /// Keeps the record until `musterd` has a leader.
     pub fn defer(&self) -> Result<(), String> {
         let directory = stored::path(WAITING);
-        if names_in(&directory).len() >= if self.disrupts { MAX_WAITING } else { MAX_WAITING_READS }
-        {
+        let limit =
+            if self.effect == ActionEffect::Reads { MAX_WAITING_READS } else { MAX_WAITING };
+        if names_in(&directory).len() >= limit {
             return Err("too many maintenance actions wait for the audit log".to_owned());
         }
         let json = serde_json::to_vec(self).cannot("encode the record")?;

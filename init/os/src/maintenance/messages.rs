@@ -29,6 +29,8 @@ pub struct MachineDescription {
     pub state_code: StateCode,
     /// It has joined a cluster.
     pub is_member: bool,
+    /// It has joined as a worker.
+    pub is_worker: bool,
     pub disks: Vec<Disk>,
     pub interfaces: Vec<Link>,
 }

@@ -18,6 +18,7 @@ use super::messages::{MachineDescription, MaintenanceAction, Reply, Request, Tra
 use super::proof::{image_key, machine_key, new_code, normalize_code};
 use super::server::serve;
 use crate::recovery::DiskSecret;
+use crate::repair::RepairAction;
 
 const CODE: &str = "ABCD-EFGH-IJKL-MNOP";
 
@@ -238,6 +239,12 @@ fn each_action_needs_its_proofs() {
         (open(), Unblock, [false, false, true, true]),
         (open(), unlock(), [false, false, true, true]),
         (open(), Wipe, [false, true, true, true]),
+        (
+            open(),
+            MaintenanceAction::Repair(RepairAction::CheckFileSystems),
+            [false, true, true, true],
+        ),
+        (open(), MaintenanceAction::Repair(RepairAction::DeleteLogs), [false, false, true, true]),
         (worker(), apply(), [false, false, false, true]),
         (worker(), Wipe, [false, true, false, true]),
         (locked(), unlock(), [true; 4]),

@@ -14,9 +14,10 @@ use muster_os::run::Attempted as _;
 use muster_os::stored::is_member;
 use muster_pki::identity::IdentityKey;
 use muster_pki::tls::maintenance_server_config;
+use muster_types::Role;
 
 use crate::console::log;
-use crate::machine::{Machine, installed_disk, is_live, now};
+use crate::machine::{Machine, installed_disk, is_live, member_config, now};
 use crate::{recovery, requests};
 
 /// Sessions at a time that are not admitted, and those of one address. Each has a thread.
@@ -114,6 +115,7 @@ fn describe(machine: &Machine) -> MachineDescription {
         state: report.status.text,
         state_code: report.status.code,
         is_member: is_member(),
+        is_worker: member_config().is_some_and(|config| config.role == Role::Worker),
         disks: hardware::disks(),
         interfaces: hardware::links(),
     }

@@ -52,6 +52,11 @@ pub(crate) fn power(action: &str) -> Result<(), String> {
     run("systemctl", &["start", "--no-block", "--job-mode=replace-irreversibly", &target]).map(drop)
 }
 
+/// Returns the configuration of a member, if it can be read.
+pub(crate) fn member_config() -> Option<NodeConfig> {
+    is_member().then(|| MachineDefinition::stored().and_then(|stored| stored.config()).ok())?
+}
+
 /// Returns the disk with a node, as a live system sees it.
 pub(crate) fn installed_disk() -> Option<Disk> {
     hardware::disks().into_iter().find(is_installed)

@@ -2,15 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
 use muster_os::disk_wipe::wipe_disk;
 use muster_os::maintenance::access::Caller;
-use muster_os::maintenance::clearance::{ActionRecord, Clearance};
+use muster_os::maintenance::clearance::{ActionEffect, ActionRecord, Clearance};
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
-use muster_os::paths::STATUS;
+use muster_os::paths::{GOING_DOWN, STATUS};
+use muster_os::repair::RepairAction;
 use muster_os::run::{Attempted as _, mount, remove_file, run, write_file};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
@@ -20,7 +22,8 @@ use muster_types::UnixMillis;
 use crate::console::log;
 use crate::effects::perform;
 use crate::machine::{
-    Machine, Progress, STORAGE_PROBLEM, check_new, installed_disk, is_live, now, run_file, store,
+    Machine, Progress, STORAGE_PROBLEM, check_new, installed_disk, is_live, member_config, now,
+    run_file, store,
 };
 use crate::recovery;
 use crate::step::{Effect, Phase};
@@ -33,26 +36,45 @@ const INSTALLED_CONFIG: &str = "/run/muster-os/installed";
 /// Bytes at the end of the journal that are sent.
 const MAX_LOG: usize = 256 << 10;
 
-/// Has the cluster audit an action on a member. One that takes the node down also gets the disruption slot.
-fn clear(action: &str, caller: Caller, disrupts: bool) -> Result<(), String> {
-    // An unusable state may be that of a member.
-    if !is_member() && !run_file(STORAGE_PROBLEM).exists() {
-        return Ok(());
-    }
-    let time = UnixMillis::from(now()).as_millis();
-    let record = ActionRecord { action: action.to_owned(), caller, disrupts, time };
-    match record.ask() {
-        Clearance::Recorded => {}
-        Clearance::Unrecorded => record.defer().unwrap_or_else(|why| log(&why)),
-        Clearance::Refused(why) => return Err(format!("nothing was changed: {why}")),
-    }
-    Ok(())
+/// The request of an admitted caller, as the audit log names it.
+struct Request {
+    action: String,
+    caller: Caller,
 }
 
-/// Stops `musterd` with the cluster's consent. The slot is held for a node that goes down at once.
-fn take_down(action: &str, caller: Caller) -> Result<(), String> {
-    clear(action, caller, true)?;
-    run("systemctl", &["stop", "musterd"])?;
+impl Request {
+    /// Has the cluster audit an action on a member. One that stops the node gets the disruption slot, until the socket closes.
+    fn clear(&self, effect: ActionEffect) -> Result<Option<UnixStream>, String> {
+        // An unusable state may be that of a member.
+        if !is_member() && !run_file(STORAGE_PROBLEM).exists() {
+            return Ok(None);
+        }
+        let time = UnixMillis::from(now()).as_millis();
+        let record =
+            ActionRecord { action: self.action.clone(), caller: self.caller, effect, time };
+        let (clearance, socket) = record.ask();
+        match clearance {
+            Clearance::Recorded => {}
+            Clearance::Unrecorded => record.defer().unwrap_or_else(|why| log(&why)),
+            Clearance::Refused(why) => return Err(format!("nothing was changed: {why}")),
+        }
+        Ok(socket)
+    }
+
+    /// Stops `musterd` with the cluster's consent.
+    fn take_down(&self, effect: ActionEffect) -> Result<(), String> {
+        let _slot = self.clear(effect)?;
+        stop_daemon(effect)
+    }
+}
+
+/// Before a reboot, `musterd` stops the pods first.
+fn stop_daemon(effect: ActionEffect) -> Result<(), String> {
+    if effect >= ActionEffect::Reboots {
+        write_file(GOING_DOWN, "", PRIVATE_MODE)?;
+    }
+    let stopped = run("systemctl", &["stop", "musterd"]);
+    remove_file(GOING_DOWN).and(stopped)?;
     remove_file(STATUS)
 }
 
@@ -62,7 +84,8 @@ pub(crate) fn carry_out(
     caller: Caller,
     transfer: &mut dyn Transfer,
 ) -> Result<String, String> {
-    let (mut progress, name) = (machine.progress(), format!("{action:?}"));
+    let (mut progress, request) =
+        (machine.progress(), Request { action: format!("{action:?}"), caller });
     // Anybody may send that.
     progress.is_attended |= !matches!(action, MaintenanceAction::Unlock { .. });
     match action {
@@ -78,7 +101,7 @@ pub(crate) fn carry_out(
             let before = MachineDefinition::stored().ok().filter(|_| is_member());
             definition.cluster.disks = before.and_then(|before| before.cluster.disks);
             let outcome = check_apply(&progress, &definition)?;
-            take_down(&name, caller)?;
+            request.take_down(ActionEffect::Stops)?;
             // After a failure it starts what it has.
             progress.phase = Phase::Preparing;
             store(machine.system.as_ref(), &definition)?;
@@ -87,49 +110,35 @@ pub(crate) fn carry_out(
             Ok(outcome)
         }
         MaintenanceAction::Logs { previous } => {
-            clear(&name, caller, false)?;
-            journal(previous)
+            request.clear(ActionEffect::Reads).and_then(|_| journal(previous))
         }
         MaintenanceAction::Reboot => {
-            take_down(&name, caller)?;
+            request.take_down(ActionEffect::Reboots)?;
             let installed = installed_disk().filter(|_| is_live());
             let plain = || Phase::MustReboot("an operator has asked for it".to_owned());
             progress.phase = installed
                 .map_or_else(plain, |disk| perform(machine, Effect::HandOver(disk.path), None));
             Ok("reboots".to_owned())
         }
-        MaintenanceAction::Wipe => wipe(machine, &mut progress, || take_down(&name, caller)),
+        MaintenanceAction::Wipe => wipe(machine, &mut progress, &request),
         MaintenanceAction::WipeDisk { disk, fingerprint } => {
-            clear(&name, caller, false)?;
+            request.clear(if fingerprint.is_some() {
+                ActionEffect::Changes
+            } else {
+                ActionEffect::Reads
+            })?;
             let wipe = wipe_disk(&disk, fingerprint.as_deref())?;
             if fingerprint.is_some() && matches!(progress.phase, Phase::Failed(_)) {
                 progress.phase = Phase::Preparing;
             }
             serde_json::to_string_pretty(&wipe).cannot("encode the reply")
         }
-        MaintenanceAction::Unblock => {
-            let markers =
-                ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
-            if !markers.iter().any(|marker| marker.exists()) {
-                return Err("it is neither fenced nor held back for its newer data".to_owned());
-            }
-            clear(&name, caller, false)?;
-            markers.iter().try_for_each(remove_file)?;
-            progress.phase = Phase::Preparing;
-            Ok("starts its node".to_owned())
-        }
+        MaintenanceAction::Unblock => unblock(&mut progress, &request),
         MaintenanceAction::Backup { snapshot } => {
-            // The database is copied while `musterd` is stopped.
-            backup::send(snapshot, transfer, || clear(&name, caller, !snapshot))
+            let effect = if snapshot { ActionEffect::Reads } else { ActionEffect::Stops };
+            backup::send(snapshot, transfer, || request.clear(effect).map(drop))
         }
-        MaintenanceAction::Repair(action) => {
-            clear(&name, caller, action.reboot_reason().is_some())?;
-            let outcome = action.carry_out(machine.system.as_ref())?;
-            if let Some(why) = action.reboot_reason() {
-                progress.phase = Phase::MustReboot(why.to_owned());
-            }
-            Ok(outcome)
-        }
+        MaintenanceAction::Repair(action) => repair(machine, &mut progress, &request, &action),
         MaintenanceAction::Unlock { passphrase } => {
             let outcome = recovery::unlock(machine, &passphrase)?;
             progress.phase = Phase::MustReboot("its disk is sealed again".to_owned());
@@ -143,11 +152,7 @@ pub(crate) fn carry_out(
     }
 }
 
-fn wipe(
-    machine: &Machine,
-    progress: &mut Progress,
-    take_down: impl FnOnce() -> Result<(), String>,
-) -> Result<String, String> {
+fn wipe(machine: &Machine, progress: &mut Progress, request: &Request) -> Result<String, String> {
     if machine.system.is_none() {
         return Err(
             "it does not run from its disk; to replace what is there, apply a configuration with \
@@ -159,7 +164,7 @@ fn wipe(
     let was_member = is_member() || run_file(STORAGE_PROBLEM).exists();
     let config =
         MachineDefinition::stored().and_then(|stored| stored.config()).ok().filter(|_| was_member);
-    take_down()?;
+    request.take_down(ActionEffect::Erases)?;
     progress.phase = Phase::Preparing;
     machine.update_seed(|seed| {
         seed.must_erase = true;
@@ -167,6 +172,36 @@ fn wipe(
     })?;
     progress.phase = Phase::MustReboot("it is to be erased".to_owned());
     Ok("reboots, erases its state and configuration, and returns to maintenance mode".to_owned())
+}
+
+fn repair(
+    machine: &Machine,
+    progress: &mut Progress,
+    request: &Request,
+    action: &RepairAction,
+) -> Result<String, String> {
+    let _slot = request.clear(match action.reboot_reason() {
+        Some(_) => ActionEffect::Reboots,
+        None if action.changes_machine() => ActionEffect::Changes,
+        None => ActionEffect::Reads,
+    })?;
+    let outcome = action.carry_out(machine.system.as_ref())?;
+    if let Some(why) = action.reboot_reason() {
+        progress.phase = Phase::MustReboot(why.to_owned());
+        stop_daemon(ActionEffect::Reboots)?;
+    }
+    Ok(outcome)
+}
+
+fn unblock(progress: &mut Progress, request: &Request) -> Result<String, String> {
+    let markers = ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
+    if !markers.iter().any(|marker| marker.exists()) {
+        return Err("it is neither fenced nor held back for its newer data".to_owned());
+    }
+    request.clear(ActionEffect::Changes)?;
+    markers.iter().try_for_each(remove_file)?;
+    progress.phase = Phase::Preparing;
+    Ok("starts its node".to_owned())
 }
 
 fn journal(previous: bool) -> Result<String, String> {
@@ -210,6 +245,7 @@ fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<St
     }
     let config = definition.config()?;
     check_new(&config)?;
+    member_config().map_or(Ok(()), |before| stored::check_same_member(&before, &config))?;
     encryption::check(&config.install.recovery_keys)?;
     Ok(if is_live() {
         format!(
