@@ -327,7 +327,8 @@ async fn a_certificate_of_a_foreign_authority_is_rejected() -> Test {
     lab.group(0).catch_up().await?;
     for (call, _) in NODE {
         let code = call_node!(known.client(target), *call);
-        let is_heard = !is_refusal(code) && code != Code::Unavailable;
+        // The lab has no Kubernetes, and so no pods to watch.
+        let is_heard = !is_refusal(code) && (code != Code::Unavailable || *call == "WatchPods");
         assert!(is_heard, "{call} with a certificate of ours: {code:?}");
     }
     Ok(())

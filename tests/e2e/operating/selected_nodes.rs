@@ -64,6 +64,8 @@ fn reads_show_what_only_that_machine_has(cluster: &LabCluster) -> Result<()> {
         log.lines().any(|line| line.contains("starting") && line.contains("worker-1")),
         "{log}"
     );
+    // Otherwise the worker would answer on the link.
+    cluster.node("cp-2").host.script("ip route add unreachable 192.0.2.31")?;
     for (node, code) in [("worker-1", 0), ("cp-2", 1)] {
         let ping = run(cluster, &format!("ping 192.0.2.31 --count 1 -n {node}"))?;
         ensure!(ping.code == Some(code), "{ping:?}");

@@ -166,7 +166,7 @@ fn the_control_plane_passes_no_secret_of_a_new_node_file_to_a_worker() {
         document["machine"]["token"] = token.trim().into();
         document["cluster"]["secretboxEncryptionSecret"] = KEY.into();
         // It shows that the search finds what has arrived.
-        document["machine"]["env"] = json!({"a": "for-the-worker-".repeat(20)});
+        document["machine"]["env"] = json!({"no_proxy": "for-the-worker-".repeat(20)});
         let text = format!("{document:#}\n# {}", "a-former-secret ".repeat(20));
         let credentials = OperatorCredentials::of(&cluster)?;
         let address = (cluster.node("cp-1").host.ip(), muster_types::DEFAULT_PORT).into();
