@@ -55,6 +55,8 @@ pub(super) async fn keep_member(
     deadline: Instant,
 ) -> Result<bool, ContextError> {
     let identity = context.identity()?;
+    // A member with a wrong clock is found too. The session of a call checks the dates, and names the remedy.
+    let anchor = &TrustAnchor { ignores_dates: true, ..anchor.clone() };
     let open = async |endpoint: &String| Session::open(endpoint, &identity, anchor, deadline).await;
     let Some(session) = first_success(&mut claimed, &mut Vec::new(), deadline, open).await else {
         return Ok(false);

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_disks;
 use crate::hardware::{self, Disk, MARKED};
-use crate::run::{Attempted as _, names_in, read_text, settle};
+use crate::run::{Attempted as _, names_in, read_text, run, settle};
 use crate::system_disk::booted_partition;
+
+const BLOCKDEV: &str = "/usr/sbin/blockdev";
 
 /// What a wipe does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,9 +56,13 @@ pub fn wipe_disk(name: &str, confirmed: Option<&str>) -> Result<DiskWipe, String
         // Or a new partition at the same place would show the old file system.
         disk.partitions.iter().try_for_each(|one| zero_ends(&one.path, one.bytes).map(drop))?;
         let written = zero_ends(&disk.path, disk.bytes)?;
-        // Once the disk is closed, udev makes the kernel forget the partitions. A claim would prevent that.
+        // The kernel forgets the partitions only while nothing has one open, so the lock keeps udev away.
         drop(claim);
         drop(written);
+        run(
+            "udevadm",
+            &["lock", "--timeout=60", "--device", &disk.path, BLOCKDEV, "--rereadpt", &disk.path],
+        )?;
         settle();
         data_disks::release(&mount_points)?;
     }
