@@ -98,7 +98,8 @@ end_part() {
   rm -rf "$work"
 }
 
-monitor() { socat - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r'; }
+# Waits until the command has ended: QEMU drops the command of a client that leaves while the monitor is busy.
+monitor() { socat -t 120 - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r'; }
 
 # Presses the power button.
 power_off() {
