@@ -76,7 +76,10 @@ images_of() {
       broken other-policy 5 loglevel=4 '' --secure-boot "$MUSTER_OS_IMAGES/other"
       ;;
     extensions) extension_images ;;
-    screen) unpack_packages trixie target/ipxe ipxe ;;&
+    screen)
+      unpack_packages trixie target/ipxe ipxe
+      unpack_packages trixie target/console-fonts console-setup-linux
+      ;;&
     image) small again 1 ;;&
     image | cluster | fallback | install | disks | space | clocks | workers | adopt | platforms | secure-install | access | screen)
       small first 1 --formats raw,iso,pxe

@@ -1,15 +1,18 @@
 #!/usr/bin/env python3
 """Prints the text in a screendump of QEMU (PPM) of the kernel's console. A cell that is no ASCII character becomes `#`."""
 
+import gzip
 import sys
 from pathlib import Path
 
 WIDTH, HEIGHT = 8, 16
 
-# The kernel has the font of the VGA BIOS. Its second glyph is a face.
-bios = Path("/usr/share/seabios/vgabios-stdvga.bin").read_bytes()
-start = bios.index(bytes.fromhex("00007e81a58181bd9981817e00000000")) - HEIGHT
-glyphs = {int.from_bytes(bios[start + HEIGHT * code :][:HEIGHT], "big"): chr(code) for code in range(32, 127)}
+# It has the glyphs of the kernel's font, after a header of four bytes.
+FONT = Path(__file__).parents[2] / "target/console-fonts/usr/share/consolefonts/Lat15-VGA16.psf.gz"
+font = gzip.decompress(FONT.read_bytes())[4:]
+glyphs = {int.from_bytes(font[HEIGHT * code :][:HEIGHT], "big"): chr(code) for code in range(32, 127)}
+# The kernel draws these two differently.
+glyphs |= {0x00001C36323078303030307800000000: "f", 0x0000000000C6C6C6C6C66C3800000000: "v"}
 
 _, size, _, pixels = Path(sys.argv[1]).read_bytes().split(b"\n", 3)
 width, height = map(int, size.split())
