@@ -28,15 +28,13 @@ pub(crate) fn is_terminal() -> bool {
 
 /// Prints a notice to standard error, in every output format.
 pub(crate) fn print_notice(text: &str) {
-    // A closed standard error is no reason to fail.
-    writeln!(io::stderr(), "musterctl: {}", sanitize_lines(text)).ok();
+    progress::print_above(&format!("musterctl: {}", sanitize_lines(text)));
 }
 
 /// Prints sentences for people to standard error.
 fn print_prose(text: &str) {
     if !text.is_empty() {
-        // A closed standard error is no reason to fail.
-        writeln!(io::stderr(), "{}", sanitize_lines(text)).ok();
+        progress::print_above(&sanitize_lines(text));
     }
 }
 

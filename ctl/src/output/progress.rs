@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
@@ -10,6 +11,15 @@ use muster_types::text::{sanitize, sanitize_lines};
 
 /// Time after which another text is printed although its key is the same.
 const REFRESH: Duration = Duration::from_secs(20);
+
+/// The animated lines of all displays.
+static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+
+/// Prints a line to standard error above the animated lines, whose next frame would erase it otherwise.
+pub(super) fn print_above(line: &str) {
+    // A closed standard error is no reason to fail.
+    BARS.suspend(|| writeln!(io::stderr(), "{line}")).ok();
+}
 
 /// Progress display with one line per subject.
 pub(crate) struct ProgressDisplay {
@@ -27,7 +37,7 @@ struct Line {
 
 impl ProgressDisplay {
     pub(crate) fn new() -> Self {
-        let bars = io::stderr().is_terminal().then(MultiProgress::new);
+        let bars = io::stderr().is_terminal().then(|| BARS.clone());
         Self { bars, lines: BTreeMap::new() }
     }
 
