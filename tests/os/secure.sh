@@ -112,7 +112,7 @@ mkdir volume && cp thief/node.yaml volume/user-data && touch volume/meta-data
 xorriso -report_about SORRY -as mkisofs -V cidata -J -R -o volume.iso volume 2>/dev/null
 forget_console 3
 power_on 3 -cdrom volume.iso
-shows 3 'state +waits for a configuration'
+shows 3 'state +cannot read /config/node.yaml'
 cut_power 3
 
 say 'after the TPM was cleared, a wrong key changes nothing, and the right one needs no console and no context'
