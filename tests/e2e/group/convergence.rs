@@ -26,7 +26,7 @@ fn a_node_that_joins_or_was_skipped_gets_the_release_and_a_failure_is_not_repeat
         cluster.until_shown("members", "worker-1")?;
         cluster.until_healthy()?;
         trust_releases(&cluster)?;
-        cluster.write_hook("0.2.0/etcdutl", "exit 1")?;
+        cluster.write_hook("0.3.0/etcdutl", "exit 1")?;
         import_script(
             &cluster,
             "0.3.0",

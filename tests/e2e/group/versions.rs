@@ -205,7 +205,7 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
         let cluster = &upgrade.cluster;
         // The previous version knows none of these.
         for name in ["muster-init", "etcdutl", "runc", "catatonit"] {
-            cluster.write_hook(&format!("0.2.0/{name}"), "exit 1")?;
+            cluster.write_hook(&format!("0.3.0/{name}"), "exit 1")?;
         }
         for (release, version) in
             [("0.3.0", DaemonVersion::Current), ("0.2.1", DaemonVersion::Previous)]

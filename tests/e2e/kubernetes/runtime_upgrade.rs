@@ -43,7 +43,7 @@ fn a_release_replaces_the_runtime_and_its_shims_outlive_their_slot() {
                 "cd \"$OLDPWD\"\n: >{}\nexec {PROGRAMS}/{name} \"$@\"",
                 mark(name).display()
             );
-            cluster.write_hook(&format!("0.2.0/{name}"), &script)?;
+            cluster.write_hook(&format!("0.3.0/{name}"), &script)?;
         }
         fs::copy(prepared().join(SHIM), cluster.operator.dir().join("0.3.0").join(SHIM))?;
         import_script(&cluster, "0.3.0", "", DaemonVersion::Current)?;
