@@ -180,7 +180,7 @@ fn a_cluster_whose_logs_differ_keeps_everything_and_grows() {
         // Only two nodes have these.
         let token = old(&cluster, "token create --role control-plane --description late")?;
         eventually("a write", || cluster.etcd_put("late", "2"))?;
-        let before = records(|line| old(&cluster, line))?;
+        let mut before = records(|line| old(&cluster, line))?;
         cluster.kill(second)?;
 
         // This majority includes the node with the shortest log. The nodes that still run cannot harm it.
@@ -200,9 +200,15 @@ fn a_cluster_whose_logs_differ_keeps_everything_and_grows() {
         }
         cluster.until_healthy()?;
         until_replicas_agree(&cluster)?;
-        let after = records(|line| new(&cluster, line))?;
-        let lost: Vec<_> = before.iter().filter(|row| !after.contains(row)).collect();
-        ensure!(lost.is_empty(), "{lost:?} are not in {after:?}");
+        // At feature level 6, the founding token of a complete control plane admits only workers.
+        let founding = before.iter_mut().find(|row| row.contains(&"founding token".into()));
+        founding.context("no founding token")?[1] = vec!["worker"].into();
+        eventually("all records", || {
+            let after = records(|line| new(&cluster, line))?;
+            let lost: Vec<_> = before.iter().filter(|row| !after.contains(row)).collect();
+            ensure!(lost.is_empty(), "{lost:?} are not in {after:?}");
+            Ok(())
+        })?;
         ensure!(cluster.etcd_get("early")? == "1");
         eventually("the worker's relay", || cluster.ctl_at("worker-1", &["members"])?.success())?;
 

@@ -36,9 +36,10 @@ fn a_shutdown_fails_no_request_and_gives_pods_their_grace_period() {
         let [client, worker] = ["cp-1", "worker-1"].map(|name| cluster.node(name).host.clone());
         until_both_serve(&kubectl, &client, service)?;
 
-        let server = pid(&worker, "busybox")?;
+        let servers = || shell(&worker, "pgrep -x httpd")?.success();
+        let before = servers()?;
         cluster.run("restart -n worker-1 --settle 1s --watch")?.success()?;
-        ensure!(pid(&worker, "busybox")? == server, "a restart of musterd has stopped a pod");
+        ensure!(servers()? == before, "a restart of musterd has stopped a pod");
         until_both_serve(&kubectl, &client, service)?;
 
         repeat_during(|| names(&client, service).map(drop), || shut_down(&mut cluster))?;
