@@ -102,7 +102,7 @@ say 'a new node on this machine finds the data, behind the spare'
 power_off 1
 forget_console 1
 # A context that has met its cluster writes media that only join it.
-rm 1.disk 1.vars && MUSTER_CONFIG=$work/none make_disk 1 disks.yaml
+rm 1.disk 1.vars && MUSTER_CONFIG=$PWD/none make_disk 1 disks.yaml
 bays spare ab c
 power_on 1 "${bays[@]}"
 shows 1 'state +(ready|machine.disks)'
