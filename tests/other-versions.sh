@@ -4,6 +4,7 @@
 #   previous   musterd and musterctl of the last release in tests/compat/versions.txt, or of $MUSTER_PREVIOUS
 #   next       musterd of this tree with the feature `next`: a synthetic newer version
 #   first      musterd and musterctl of the first release, whose state `musterd migrate` converts
+#   second     musterd and musterctl of 20faab8c, whose state opens after a stop of the whole cluster
 #
 # A release is built once, from the history of the repository. `previous` and `next` compile only the crates of the
 # workspace, if a build of the workspace with tests has compiled the dependencies before. With CARGO_INCREMENTAL=0
@@ -24,13 +25,17 @@ build_with_shared_dependencies() {
   CARGO_TARGET_DIR=$target/$1 cargo build --locked --workspace --bin musterd --examples "${@:2}"
 }
 
-build_previous() {
+build_previous() { build_release previous; }
+
+build_second() { build_release second; }
+
+build_release() {
   # Another version has other file names in the shared folder, and its name in messages.
-  sed -i 's/^\(version = "[^"]*\)/\1+previous/' Cargo.toml
-  sed -i '/^name = "muster/{n;s/"$/+previous"/}' Cargo.lock
+  sed -i 's/^\(version = "[^"]*\)/\1+'"$1/" Cargo.toml
+  sed -i '/^name = "muster/{n;s/"$/+'"$1"'"/}' Cargo.lock
   # Only its tests need the optimisation.
   sed -i '/^muster-\(formation\|gossip\) = { opt-level/d' Cargo.toml
-  build_with_shared_dependencies previous --bin musterctl
+  build_with_shared_dependencies "$1" --bin musterctl
 }
 
 # Its dependencies have other features, so it shares none. Only the two programs are kept.
@@ -62,16 +67,16 @@ release() (
 versions=()
 for argument; do
   case $argument in
-    previous | next | first) versions+=("$argument") ;;
-    --with-musterctl) ;;
-    *) echo "other-versions.sh: unknown argument $argument; give previous, next or first" >&2; exit 64 ;;
+    previous | next | first | second) versions+=("$argument") ;;
+    *) echo "other-versions.sh: unknown argument $argument; give previous, next, first or second" >&2; exit 64 ;;
   esac
 done
-((${#versions[@]})) || versions=(previous next first)
+((${#versions[@]})) || versions=(previous next first second)
 for version in "${versions[@]}"; do
   case $version in
     previous) release previous "${MUSTER_PREVIOUS:-${releases[-1]}}" ;;
     next) build_with_shared_dependencies next --features musterd/next ;;
     first) release first "${releases[0]}" ;;
+    second) release second "${releases[1]}" ;;
   esac
 done

@@ -4,7 +4,6 @@
 //! state, does what is missing, and sleeps until something changes. It is correct from any initial state, even if
 //! events are lost or repeated. [`node`] starts them; [`api`] translates and authorises calls.
 
-mod aliases;
 pub mod api;
 pub mod audit;
 pub mod config;
@@ -23,6 +22,3 @@ pub mod raft;
 pub mod releases;
 pub mod rollout;
 pub mod startup;
-
-#[doc(hidden)]
-pub use aliases::*;

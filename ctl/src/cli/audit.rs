@@ -6,7 +6,6 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use muster_messages::AuditAction;
 use muster_messages::operator::{AuditEntry, ListAuditReply, ListAuditRequest};
-use muster_types::UnixMillis;
 use muster_types::time::whole_millis;
 use serde::Serialize;
 
@@ -14,7 +13,7 @@ use super::failure::CommandFailure;
 use super::follow::{Source, read_entries};
 use super::parse;
 use crate::client::{ApiClient, CallIdempotency, GrpcClient};
-use crate::clock::{now, rfc3339};
+use crate::clock::rfc3339;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Number of entries that are shown without an option that selects some.
@@ -67,10 +66,8 @@ impl Audit {
         let reply =
             api.call(CallIdempotency::Idempotent, "show the audit log", message, list).await?;
         let ListAuditReply { entries, index, now_ms } = reply;
-        // An older node does not send the cluster's time.
-        let now = if now_ms == 0 { UnixMillis::from(now()).as_millis() } else { now_ms };
         let mut entries: Vec<_> =
-            entries.into_iter().filter(|entry| self.selects(entry, now)).collect();
+            entries.into_iter().filter(|entry| self.selects(entry, now_ms)).collect();
         if limit != 0 {
             let surplus =
                 entries.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));

@@ -12,8 +12,7 @@ const MAX_DETAIL: usize = 600;
 /// One condition with the result of its check.
 #[derive(Debug, Serialize)]
 pub(super) struct ConditionView {
-    /// `None` from an older node.
-    id: Option<String>,
+    pub(super) id: String,
     pub(super) name: String,
     result: ConditionResult,
     pub(super) passed: bool,
@@ -61,16 +60,12 @@ impl From<Check> for ConditionView {
             (false, true) => ConditionResult::Unknown,
             (false, false) => ConditionResult::Failed,
         };
-        let (id, next) = (non_empty(id), non_empty(next));
+        let next = non_empty(next);
         Self { id, name, result, passed, unknown, warning, detail, nodes, next }
     }
 }
 
 impl ConditionView {
-    pub(super) fn id(&self) -> &str {
-        self.id.as_deref().unwrap_or_default()
-    }
-
     /// Returns the cells for the table of `health`.
     pub(super) fn row(&self) -> [String; 3] {
         let detail = format!("{}{}", self.detail, hint(self.next.as_ref()));
@@ -84,7 +79,7 @@ impl ConditionView {
         }
         let next = hint(self.next.as_ref().filter(|next| !next.starts_with(running)));
         let detail = sanitize_within(&self.detail, MAX_DETAIL);
-        Some(format!("{} {}: {detail}{next}", self.result.word(), self.id()))
+        Some(format!("{} {}: {detail}{next}", self.result.word(), self.id))
     }
 }
 

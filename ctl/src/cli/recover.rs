@@ -187,14 +187,9 @@ impl Plan {
                 "No survivor has etcd's data. Afterwards run `musterctl etcd restore FILE`.",
             );
         }
-        self.etcd_source.as_ref().map(|_| {
-            if self.raises_revision {
-                "Raise and compact etcd's revision, and restart the API servers: every watch begins again."
-            } else {
-                "etcd's revision may go back, because the musterd of its source is too old to raise it. \
-                 Afterwards restart the API servers, kubelets, controllers and every other client that watches."
-            }
-        })
+        self.etcd_source.as_ref().and(Some(
+            "Raise and compact etcd's revision, and restart the API servers: every watch begins again.",
+        ))
     }
 }
 
@@ -295,8 +290,7 @@ impl Render for Recovered {
             format!("Recovered with {} (timeline {timeline}). Next:", survivors.join(", ")),
             "- `musterctl health --wait`".to_owned(),
         ];
-        if let Some(step) =
-            self.recovered.revision_step().filter(|_| !self.recovered.raises_revision)
+        if let Some(step) = self.recovered.revision_step().filter(|_| self.recovered.needs_restore)
         {
             lines.insert(1, format!("- {step}"));
         }

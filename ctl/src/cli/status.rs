@@ -94,7 +94,7 @@ struct StatusView {
     applicants: Vec<ApplicantView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     paused_rollout: Option<u64>,
-    /// Empty from an older node, with `--node`, and without a cluster.
+    /// Empty with `--node`, and without a cluster.
     conditions: Vec<ConditionView>,
     /// No majority has confirmed the list of members.
     #[serde(skip)]
@@ -325,7 +325,7 @@ impl StatusView {
         let repeats = |id: &str| {
             id.ends_with("-ready") || id.ends_with("-reachable") || id == "machine-preflight"
         };
-        let others = self.conditions.iter().filter(move |condition| !repeats(condition.id()));
+        let others = self.conditions.iter().filter(move |condition| !repeats(&condition.id));
         others.filter_map(|condition| condition.line("musterctl status"))
     }
 

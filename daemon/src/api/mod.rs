@@ -10,9 +10,3 @@ pub mod operator;
 pub mod relay;
 mod revocation;
 mod unproven;
-
-// Public paths of earlier releases.
-pub use crate::health::node_status;
-pub use crate::machine::calls as node_calls;
-pub use crate::membership::instances;
-pub use crate::rollout::slot_request;

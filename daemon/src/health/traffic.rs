@@ -24,10 +24,9 @@ pub(super) async fn probe(paths: Option<Arc<NetworkPaths>>) -> Option<wire::Traf
     })
 }
 
-/// Another condition names a node that is not ready. An older one may lack the address that is probed.
+/// Another condition names a node that is not ready.
 pub(super) fn pods(inputs: &HealthInputs) -> RuleOutcome {
-    // The same release has added `architecture`. The state has no version of workers.
-    let targets = inputs.answering().filter(|node| node.ready && !node.architecture.is_empty());
+    let targets = inputs.answering().filter(|node| node.ready);
     let targets: BTreeSet<_> = targets.map(|node| node.name.as_str()).collect();
     each_prober(
         inputs,

@@ -16,12 +16,7 @@ use ring::digest::{SHA256, digest};
 const MAX_FILE: u64 = MAX_MANIFEST_FILE as u64;
 
 /// Reads the objects. Of two objects with one name the second is a problem. May block.
-pub fn load(manifests: &[Manifest]) -> Manifests {
-    load_with_uploads(manifests, None)
-}
-
-/// Like [`load`]. Without a store, each uploaded manifest is a problem.
-pub fn load_with_uploads(manifests: &[Manifest], uploads: Option<&ReleaseStore>) -> Manifests {
+pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
     let mut loaded = Manifests::default();
     let mut origins = BTreeMap::new();
     for Manifest { setting, source } in manifests {
@@ -45,12 +40,12 @@ pub fn load_with_uploads(manifests: &[Manifest], uploads: Option<&ReleaseStore>)
 /// Reads the objects of one manifest. May block.
 pub(crate) fn objects(
     source: &ManifestSource,
-    uploads: Option<&ReleaseStore>,
+    uploads: &ReleaseStore,
 ) -> Result<Vec<ManifestObject>, String> {
     match source {
         ManifestSource::Inline(text) => split_manifest(text),
         ManifestSource::Upload(digest) => {
-            let stored = digest.parse().ok().and_then(|digest| uploads?.get(&digest));
+            let stored = digest.parse().ok().and_then(|digest| uploads.get(&digest));
             let path = stored.and_then(|stored| stored.objects().ok()).ok_or(
                 "this node has not fetched it yet; if that lasts, repeat `musterctl config upload`",
             )?;
@@ -98,7 +93,7 @@ mod tests {
             setting: setting.to_owned(),
             source: ManifestSource::File { path: path.to_owned(), sha256: sha256.to_owned() },
         };
-        let Manifests { objects, problems } = load_with_uploads(
+        let Manifests { objects, problems } = load(
             &[
                 manifest("cannot read", Path::new("/dev/zero"), &right),
                 manifest("expected 00", file.path(), "00"),
@@ -109,7 +104,7 @@ mod tests {
                     source: ManifestSource::Upload(right.clone()),
                 },
             ],
-            Some(&ReleaseStore::new("/nowhere".into(), 0)),
+            &ReleaseStore::new("/nowhere".into(), 0),
         );
         assert_eq!((objects.len(), problems.len()), (1, 4));
         assert!(problems.iter().all(|(setting, why)| why.contains(setting)), "{problems:?}");

@@ -82,10 +82,7 @@ fn for_all(problem: String) -> Problems {
 /// Reads the manifests of this node's state.
 async fn load(group: &RaftGroup, uploads: ReleaseStore) -> Manifests {
     let state = group.state();
-    let read = move || {
-        let manifests = agreed::of_state(&state)?.manifests();
-        Ok(manifest_files::load_with_uploads(&manifests, Some(&uploads)))
-    };
+    let read = move || Ok(manifest_files::load(&agreed::of_state(&state)?.manifests(), &uploads));
     let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
     read.unwrap_or_else(|why: String| Manifests { objects: Vec::new(), problems: for_all(why) })
 }

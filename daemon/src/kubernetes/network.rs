@@ -72,7 +72,7 @@ pub(super) async fn serve_dns(
     status: StatusWriter,
 ) {
     loop {
-        let listening = DnsServer::listen_with_state(&specs, cluster, Some(&state_dir)).await;
+        let listening = DnsServer::listen(&specs, cluster, &state_dir).await;
         let problem = listening.as_ref().err().map(|error| format!("DNS for pods: {error}"));
         status.set_kubernetes_waiting(BuiltinKubernetesService::Dns, problem.as_deref());
         match listening {

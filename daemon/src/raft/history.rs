@@ -19,7 +19,6 @@ impl RaftGroup {
         match self.client(peer).compare_history(self.history_mark().await).await {
             Ok(reply) => Ok(self.excludes(&peer, reply.get_ref()).await),
             Err(status) if status.code() == Code::DataLoss => Ok(true),
-            Err(status) if status.code() == Code::Unimplemented => Ok(false),
             Err(status) => Err(status),
         }
     }

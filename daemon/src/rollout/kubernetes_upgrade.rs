@@ -180,10 +180,8 @@ fn left_out<'a>(nodes: &'a [wire::KubernetesNode], planned: &BTreeSet<&str>) -> 
 fn is_rollback_unknown(node: &wire::KubernetesNode) -> bool {
     let has_version = node.rollback_version.parse::<ProgramVersion>().is_ok();
     match RollbackTarget::try_from(node.rollback_target) {
-        Ok(RollbackTarget::Unchanged) => false,
+        Ok(RollbackTarget::Unchanged | RollbackTarget::Unspecified) => false,
         Ok(RollbackTarget::Known) => !has_version,
-        // An older node sends a word in place of the version.
-        Ok(RollbackTarget::Unspecified) => !has_version && !node.rollback_version.is_empty(),
         Ok(RollbackTarget::Unknown) | Err(_) => true,
     }
 }
@@ -320,7 +318,7 @@ mod tests {
         assert!(!is_unknown(RollbackTarget::Unchanged.into(), ""));
         assert!(!is_unknown(RollbackTarget::Known.into(), "1.34.2"));
         assert!(is_unknown(RollbackTarget::Known.into(), ""));
-        assert!(is_unknown(0, "unknown") && !is_unknown(0, "") && !is_unknown(0, "1.34.2"));
+        assert!(!is_unknown(RollbackTarget::Unspecified.into(), ""));
         assert!(is_unknown(99, ""), "a value of a newer version");
     }
 

@@ -205,7 +205,7 @@ pub(crate) async fn machine_authority(lab: &Lab) -> Authority {
 pub(crate) fn chain(authority: &Authority, node: &LabNode) -> Vec<CertificateDer<'static>> {
     let profile = CertificateProfile::Node { id: node.id(), role: node.plan.role };
     let key = node.plan.identity.public_key().into();
-    leaf::issue(authority, &profile, &key, musterd::clock::now()).unwrap().chain
+    leaf::issue(authority, &profile, &key, musterd::process::clock::now()).unwrap().chain
 }
 
 /// Makes a node present this chain and check others against `trusted`.

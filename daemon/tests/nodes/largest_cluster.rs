@@ -39,12 +39,9 @@ async fn among_ten_thousand_a_worker_renews_and_receives_only_the_changes() -> a
 
     let mut client = worker.client(founder);
     let mut deltas = client.watch(WatchRequest { accepts_deltas: true }).await?.into_inner();
-    assert_eq!(deltas.message().await?.unwrap().members.len(), MAX_MEMBERS - 1);
-    let mut of_older_worker = client.watch(WatchRequest::default()).await?.into_inner();
-    of_older_worker.message().await?.unwrap();
+    let whole = deltas.message().await?.unwrap();
+    assert_eq!(whole.members.len(), MAX_MEMBERS - 1);
     admit(&lab, MAX_MEMBERS).await;
-    let whole = of_older_worker.message().await?.unwrap();
-    assert_eq!((whole.is_delta, whole.members.len()), (false, MAX_MEMBERS));
     let delta = deltas.message().await?.unwrap();
     assert_eq!((delta.is_delta, delta.members.len()), (true, 1));
     println!("a join: {} bytes instead of {}", delta.encoded_len(), whole.encoded_len());

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use muster_files::PRIVATE_MODE;
-use muster_types::kubernetes::{CommandLineFlags, PROGRAMS, UpgradeStage};
+use muster_types::kubernetes::{PROGRAMS, UpgradeStage};
 
 use crate::host::{
     FORMER_DIR, KubernetesHost, RELEASE_DIR, RUN_DIR, STAGE_FILE, failed, make_directory,
@@ -55,32 +55,11 @@ async fn replace_mount(directory: Option<&Path>, target: &str) -> io::Result<()>
 
 /// Lets a program of a release that is not installed yet check an operator's flags and documents. `scratch` is a directory
 /// for its copy, which is deleted afterwards.
-pub async fn check_candidate(
+pub async fn check_flags(
     host: &KubernetesHost,
     (unit, program): (&UnitDefinition, &Path),
     spec: &NodeSpec,
     scratch: &Path,
-) -> io::Result<()> {
-    let host = KubernetesHost { release: CANDIDATE_DIR.into(), ..host.clone() };
-    with_candidate((unit, program), scratch, check_installed(&host, unit, spec)).await
-}
-
-/// Like [`check_candidate`], for flags only.
-pub async fn check_flags(
-    host: &KubernetesHost,
-    (unit, program): (&UnitDefinition, &Path),
-    flags: &CommandLineFlags,
-    scratch: &Path,
-) -> io::Result<()> {
-    let host = KubernetesHost { release: CANDIDATE_DIR.into(), ..host.clone() };
-    with_candidate((unit, program), scratch, unit.check_flags(&host, flags)).await
-}
-
-/// Awaits `check` while a copy of the program is in [`CANDIDATE_DIR`].
-async fn with_candidate(
-    (unit, program): (&UnitDefinition, &Path),
-    scratch: &Path,
-    check: impl Future<Output = io::Result<()>>,
 ) -> io::Result<()> {
     let checked = async {
         unmount(CANDIDATE_DIR).await?;
@@ -88,7 +67,12 @@ async fn with_candidate(
         let copy = tokio::fs::copy(program, scratch.join(unit.name.as_str())).await;
         copy.map_err(failed(format!("copy {} to {}", unit.name, scratch.display())))?;
         mount(scratch, CANDIDATE_DIR).await?;
-        check.await
+        check_installed(
+            &KubernetesHost { release: CANDIDATE_DIR.into(), ..host.clone() },
+            unit,
+            spec,
+        )
+        .await
     }
     .await;
     // The next check replaces what is left.
@@ -97,7 +81,7 @@ async fn with_candidate(
     checked
 }
 
-/// Like [`check_candidate`], with the program that `host` has.
+/// Like [`check_flags`], with the program that `host` has.
 pub async fn check_installed(
     host: &KubernetesHost,
     unit: &UnitDefinition,

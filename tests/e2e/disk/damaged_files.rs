@@ -72,7 +72,7 @@ fn make_membership_newer(path: &Path) -> Result<()> {
 const START_NEWER: &str = "start the version that wrote it";
 
 /// The daemon's advice for a node that must begin again.
-const REINITIALISE: &str = musterd::fatal::REINITIALISE;
+const REINITIALISE: &str = musterd::process::fatal::REINITIALISE;
 
 const DAMAGES: &[Damage] = &[
     Damage {

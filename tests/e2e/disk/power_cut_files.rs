@@ -20,9 +20,10 @@ use muster_tests::power_cut::{
     DurabilityMutation, SimulatedDisk, SyscallEvent, SyscallTrace, scratch,
 };
 use muster_tests::secrets::if_exists;
+use musterd::etcd::restore;
 use musterd::membership::NodeMembership;
-use musterd::state_dir::StateDir;
-use musterd::{prepare, restore};
+use musterd::startup::prepare;
+use musterd::startup::state_dir::StateDir;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -122,8 +122,9 @@ fn a_leader_whose_clock_is_a_year_ahead_does_not_change_the_clusters_time() {
         let audit = cluster.ctl_at(&witness, &["audit", "-o", "json"])?.json()?;
         let times = audit["entries"].as_array().context("no entries")?;
         let times: BTreeSet<_> = times.iter().filter_map(|entry| entry["time"].as_str()).collect();
-        let soon =
-            musterd::clock::now_millis().saturating_add(Duration::from_hours(1)).to_rfc3339();
+        let soon = musterd::process::clock::now_millis()
+            .saturating_add(Duration::from_hours(1))
+            .to_rfc3339();
         ensure!(times.iter().all(|time| *time < soon.as_str()) && times.len() > 2, "{times:?}");
         cluster.node(&leader).host.set_clock(0)?;
         cluster.until_healthy_within(RECOVERY)?;
@@ -139,7 +140,8 @@ fn a_node_whose_clock_is_ahead_takes_part_in_a_trial(
 ) -> Result<()> {
     let host = &cluster.node(node).host;
     host.set_clock(HOUR)?;
-    let ahead = musterd::clock::now_millis().saturating_add(Duration::from_mins(30)).as_millis();
+    let ahead =
+        musterd::process::clock::now_millis().saturating_add(Duration::from_mins(30)).as_millis();
     eventually("the node to have the new time", || {
         let status = cluster.ctl_at(node, &["status", "-n", node, "-o", "json"])?.json()?;
         ensure!(status["nodes"][0]["clockMs"].as_i64() > Some(ahead), "{status}");

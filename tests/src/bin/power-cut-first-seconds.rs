@@ -15,8 +15,9 @@ use muster_sources::remembered;
 use muster_storage::{self, SLED, StoreIdentity};
 use muster_tests::first_seconds::{CLUSTER, member, membership, peers, record, snapshot};
 use muster_types::ClusterId;
-use musterd::state_dir::StateDir;
-use musterd::{prepare, restore, saved_snapshots};
+use musterd::etcd::{restore, saved_snapshots};
+use musterd::startup::prepare;
+use musterd::startup::state_dir::StateDir;
 
 /// Number of epochs. Each of them writes everything again.
 const EPOCHS: u64 = 9;

@@ -94,8 +94,6 @@ impl DrainPolicy {
 /// Reason why a rollout is not started.
 #[derive(Debug, thiserror::Error)]
 enum StartRefusal {
-    #[error("--order and --group-by need feature level 3\ntry: musterctl version")]
-    OlderCluster,
     #[error(
         "the rollout could never proceed, and was not started: with {}, no quorum remains while one is away\n\
          try: the same with --allow-outage; meanwhile the APIs do not answer, and pods on other nodes keep running",
@@ -134,7 +132,7 @@ impl Start {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let request = self.request(nodes, kind, api).await?;
+        let request = self.request(nodes, kind);
         if !self.dry_run {
             self.check_quorum(&request, api).await?;
         }
@@ -156,7 +154,7 @@ impl Start {
             return self.run(kind, api, out).await;
         }
         let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
-        let reply = send(self.request(nodes, kind, api).await?, api).await?;
+        let reply = send(self.request(nodes, kind), api).await?;
         self.show(reply, Some(changes), api, out).await
     }
 
@@ -167,7 +165,7 @@ impl Start {
         api: &mut ApiClient,
     ) -> Result<StartRolloutReply, CommandFailure> {
         let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
-        let request = self.request(nodes, kind, api).await?;
+        let request = self.request(nodes, kind);
         Ok(call(StartRolloutRequest { dry_run: true, ..request }, api).await?)
     }
 
@@ -184,7 +182,7 @@ impl Start {
         }
         let start =
             Self { allow_outage, ..<Line as clap::Parser>::parse_from(["musterctl"]).start };
-        let request = start.request(Vec::new(), kind, api).await?;
+        let request = start.request(Vec::new(), kind);
         send(request, api).await.map(drop)
     }
 
@@ -243,7 +241,7 @@ impl Start {
         api: &mut ApiClient,
     ) -> Result<StartRolloutRequest, CommandFailure> {
         let nodes = api.selected_nodes(WHAT).await?.unwrap_or_default();
-        let request = self.request(nodes, Kind::RestartNode(RestartNode {}), api).await?;
+        let request = self.request(nodes, Kind::RestartNode(RestartNode {}));
         Ok(StartRolloutRequest { dry_run: true, ..request })
     }
 
@@ -251,18 +249,7 @@ impl Start {
         self.canary.map_or(Goal::AllNodes, |_| Goal::Canaries)
     }
 
-    async fn request(
-        &self,
-        nodes: Vec<String>,
-        kind: Kind,
-        api: &mut ApiClient,
-    ) -> Result<StartRolloutRequest, CommandFailure> {
-        // An older node would ignore these options.
-        if (self.group_by.is_some() || !self.order.is_empty())
-            && api.fetch_version(WHAT).await?.feature_levels.unwrap_or_default().current < 3
-        {
-            return Err(StartRefusal::OlderCluster.into());
-        }
+    fn request(&self, nodes: Vec<String>, kind: Kind) -> StartRolloutRequest {
         let options = RolloutOptions {
             drain_policy: self.drain_policy.to_wire().into(),
             settle_ms: parse::milliseconds(self.settle),
@@ -273,7 +260,7 @@ impl Start {
             windows: self.windows.clone(),
             checks: self.checks.clone(),
         };
-        Ok(StartRolloutRequest {
+        StartRolloutRequest {
             nonce: rand::random(),
             disruption: Some(Disruption { kind: Some(kind) }),
             options: Some(options),
@@ -281,7 +268,7 @@ impl Start {
             dry_run: self.dry_run,
             order: self.order.clone(),
             group_by: self.group_by.clone().unwrap_or_default(),
-        })
+        }
     }
 
     /// Refuses a rollout that would wait for a quorum for ever. A node would start it, also one of an older version.

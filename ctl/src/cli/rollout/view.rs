@@ -313,7 +313,7 @@ impl Render for RolloutView {
         let conditions = self
             .conditions
             .iter()
-            .filter(|one| !["rollout-paused", "rollout-progress"].contains(&one.id()));
+            .filter(|one| !["rollout-paused", "rollout-progress"].contains(&one.id.as_str()));
         let lines: Vec<_> =
             conditions.filter_map(|one| one.line("musterctl rollout status")).collect();
         let mut reasons = self.waiting_for.clone();

@@ -71,8 +71,6 @@ impl HelloService {
         };
         match NodeClient::new(self.node_status.endpoint.channel(node)).check_proof(request).await {
             Ok(reply) => Some(!reply.into_inner().refused),
-            // An older node misses the proof. The view decides, as on a worker of its version.
-            Err(status) if status.code() == Code::NotFound => Some(true),
             Err(status) => {
                 debug!(%node, %status, "cannot have the token confirmed");
                 None

@@ -348,8 +348,7 @@ impl Node for NodeService {
             .try_acquire(node)
             .ok_or_else(|| Status::resource_exhausted("too many watch streams of this member"))?;
         let group = self.group().await?;
-        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache))
-            .with_deltas(request.get_ref().accepts_deltas);
+        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache));
         let views = stream::unfold((watcher, permit), async |(mut watcher, permit)| {
             let view = watcher.next().await?;
             Some((Ok(view), (watcher, permit)))

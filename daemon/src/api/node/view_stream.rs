@@ -98,7 +98,6 @@ impl ViewCache {
 pub(super) struct Watcher {
     states: watch::Receiver<Arc<ClusterState>>,
     cache: Arc<ViewCache>,
-    accepts_deltas: bool,
     /// The last view that was returned, and its index.
     last: Option<(Arc<ClusterView>, LogIndex)>,
     /// Number of removed nodes when the last view was returned.
@@ -110,19 +109,7 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn new(states: watch::Receiver<Arc<ClusterState>>, cache: Arc<ViewCache>) -> Self {
-        Self {
-            states,
-            cache,
-            accepts_deltas: false,
-            last: None,
-            removed: 0,
-            not_before: Instant::now(),
-        }
-    }
-
-    /// An older worker would take a delta for the whole list, so a worker must ask for deltas.
-    pub(super) fn with_deltas(self, accepts_deltas: bool) -> Self {
-        Self { accepts_deltas, ..self }
+        Self { states, cache, last: None, removed: 0, not_before: Instant::now() }
     }
 
     /// Returns the first view of a founded cluster, then each view that differs from the last. A
@@ -142,9 +129,7 @@ impl Watcher {
                     let last = self.last.replace((Arc::clone(&view), index));
                     self.removed = removed;
                     self.not_before = now + throttle::view_delay(view.members.len());
-                    let delta = last
-                        .filter(|_| self.accepts_deltas)
-                        .and_then(|(_, index)| history.delta_after(index));
+                    let delta = last.and_then(|(_, index)| history.delta_after(index));
                     let view = delta.unwrap_or_else(|| ClusterView::clone(&view));
                     return Some(ClusterView { index: index.0, ..view });
                 }
@@ -228,8 +213,7 @@ mod tests {
         let mut replica = TestReplica::founded(3);
         let (states, seen) = watch::channel(Arc::new(replica.state.clone()));
         let cache = Arc::new(ViewCache::default());
-        let [mut fast, mut slow] =
-            [(); 2].map(|()| Watcher::new(seen.clone(), Arc::clone(&cache)).with_deltas(true));
+        let [mut fast, mut slow] = [(); 2].map(|()| Watcher::new(seen.clone(), Arc::clone(&cache)));
         let next = async |watcher: &mut Watcher| {
             let view = watcher.next().await.unwrap();
             (view.is_delta, view.members.len(), view.departed.len())

@@ -179,7 +179,7 @@ impl OperatorContext {
             Box::pin(self.keep_new_problems(caller, &mut answers)).await?;
         }
         let store = self.node_calls.releases.store().clone();
-        let compare = move || config_losses::of_manifests(&before, &after, Some(&store));
+        let compare = move || config_losses::of_manifests(&before, &after, &store);
         let manifests = tokio::task::spawn_blocking(compare).await;
         let manifests = manifests.map_err(|error| Status::internal(error.to_string()))?;
         reply.problems = answers;

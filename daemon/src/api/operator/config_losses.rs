@@ -45,7 +45,7 @@ pub(super) fn take_node_files(
 pub(super) fn of_manifests(
     before: &[Manifest],
     after: &[Manifest],
-    uploads: Option<&ReleaseStore>,
+    uploads: &ReleaseStore,
 ) -> Vec<wire::ManifestLoss> {
     let names = |manifest: &Manifest| {
         let objects = manifest_files::objects(&manifest.source, uploads).ok()?;
@@ -92,6 +92,10 @@ mod tests {
 
     use super::*;
 
+    fn no_uploads() -> ReleaseStore {
+        ReleaseStore::new("/nowhere".into(), 0)
+    }
+
     /// Each object is its `apiVersion`, kind, name and perhaps namespace.
     fn manifest(setting: &str, objects: &[&str]) -> Manifest {
         let object = |words: &&str| {
@@ -109,11 +113,14 @@ mod tests {
         let before =
             [manifest("a", &["v1 Namespace n", "v1 Secret s", "apps/v1beta1 Deployment d"])];
         let lost = |after: &[Manifest]| {
-            let losses = of_manifests(&before, after, None).into_iter();
+            let losses = of_manifests(&before, after, &no_uploads()).into_iter();
             losses.map(|loss| (loss.deleted.join(", "), loss.is_replaced)).next()
         };
         let renamed = ["v1 Namespace n", "v1 Secret s default", "apps/v1 Deployment d"];
-        assert_eq!(lost(&[manifest("a", &renamed[..1]), manifest("b", &renamed[1..])]), None);
+        assert_eq!(
+            lost(&[manifest("a", &renamed[..1]), manifest("b", &renamed[1..])]),
+            &no_uploads()
+        );
         assert_eq!(
             lost(&[manifest("a", &renamed[1..2])]),
             Some(("Deployment d".to_owned(), false))
@@ -127,7 +134,7 @@ mod tests {
         let upload = |digit: &str| {
             [Manifest { setting: "a".to_owned(), source: ManifestSource::Upload(digit.repeat(64)) }]
         };
-        assert!(of_manifests(&upload("1"), &upload("2"), None)[0].is_incomplete);
-        assert!(of_manifests(&upload("1"), &upload("1"), None).is_empty());
+        assert!(of_manifests(&upload("1"), &upload("2"), &no_uploads())[0].is_incomplete);
+        assert!(of_manifests(&upload("1"), &upload("1"), &no_uploads()).is_empty());
     }
 }

@@ -28,9 +28,6 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Mean interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time in which etcd stops. The calls that an older `musterd` takes raise no flag, and show only in their effect.
-const OLDER_CALL_TIME: Duration = Duration::from_secs(3);
-
 /// Time for which a reply waits for the change of its hold. That may also follow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -213,16 +210,9 @@ impl OperatorContext {
         take: &TakeSlot,
     ) -> Result<Option<OwnedSemaphorePermit>, Status> {
         let Some(flag) = self.node_calls.call_flag.raise() else { return Ok(None) };
-        let begun = Instant::now();
         let observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
         if Box::pin(observer.sees_call_flag(state)).await {
             return Ok(None);
-        }
-        let counts_members = take.operation.affects_etcd()
-            && take.operation != SlotOperation::Defragment
-            && !take.accepts_outage;
-        if counts_members && state.check_support(SLOT_HOLDS).is_err() {
-            sleep(OLDER_CALL_TIME.saturating_sub(begun.elapsed())).await;
         }
         // A rollout that starts after this state sees the flag.
         let state = self.before_change().await?;

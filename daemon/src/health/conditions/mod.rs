@@ -44,7 +44,6 @@ pub(crate) fn explain_rollout(
     inputs: &HealthInputs,
     reasons: &mut Vec<String>,
 ) -> Vec<wire::Check> {
-    // Older clients look for these words.
     let awaited = super::rollouts::awaited_nodes(inputs).into_iter().take(MAX_FINDINGS);
     let silent = awaited.filter_map(|finding| Some(format!("{} does not answer", finding.node?)));
     let silent: Vec<_> = silent.filter(|reason| !reasons.contains(reason)).collect();

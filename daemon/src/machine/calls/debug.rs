@@ -29,12 +29,10 @@ impl NodeCalls {
         let permit = self.stream_permit()?;
         let terminal = terminal.map(terminal_size).transpose()?;
         let has_input = stdin || terminal.is_some();
-        let request = DebugRequest { image, command, ttl, has_input };
-        let session = self.runtime()?.debug.start_with_terminal(request, terminal);
-        let session = session.map_err(|error| failure(&error))?;
-        Ok(stream::unfold((session, permit), move |(mut session, permit)| async move {
-            let event = session.next().await?.map_err(|error| failure(&error));
-            let reply = event.map(|event| reply(event, terminal.is_some()));
+        let request = DebugRequest { image, command, ttl, has_input, terminal };
+        let session = self.runtime()?.debug.start(request).map_err(|error| failure(&error))?;
+        Ok(stream::unfold((session, permit), async |(mut session, permit)| {
+            let reply = session.next().await?.map(reply).map_err(|error| failure(&error));
             Some((reply, (session, permit)))
         }))
     }
@@ -51,7 +49,7 @@ impl NodeCalls {
             Some(size) => DebugInput::Resize(terminal_size(size)?),
             None => DebugInput::Bytes(body),
         };
-        self.runtime()?.debug.send(&session, input).await.map_err(|error| failure(&error))?;
+        self.runtime()?.debug.write(&session, input).await.map_err(|error| failure(&error))?;
         Ok(wire::WriteDebugInputReply {})
     }
 }
@@ -63,11 +61,11 @@ fn terminal_size(size: wire::TerminalSize) -> Result<TerminalSize, Status> {
     }
 }
 
-fn reply(event: DebugEvent, is_terminal: bool) -> wire::RunDebugContainerReply {
-    let has_terminal = is_terminal && matches!(event, DebugEvent::Starting(_));
+fn reply(event: DebugEvent) -> wire::RunDebugContainerReply {
+    let has_terminal = matches!(event, DebugEvent::Starting { has_terminal: true, .. });
     let event = match event {
         DebugEvent::Pulling(image) => Event::Pulling(image.to_string()),
-        DebugEvent::Starting(secret) => Event::Session(secret),
+        DebugEvent::Starting { secret, .. } => Event::Session(secret),
         DebugEvent::Output(piece) => Event::Stdout(piece),
         DebugEvent::Errors(piece) => Event::Stderr(piece),
         DebugEvent::Exited(code) => Event::ExitCode(code),

@@ -78,11 +78,7 @@ impl NodeCalls {
         mirrors.retain(|_, _| runtime.is_own);
         let hosts = registries::hosts_of(name.registry(), &mirrors);
         let logins: Vec<_> = hosts.iter().filter_map(|host| logins.get(host)).collect();
-        reply(
-            Box::pin(runtime.images.pull_with_logins(&name, &logins))
-                .await
-                .map(|image| vec![image]),
-        )
+        reply(Box::pin(runtime.images.pull(&name, &logins)).await.map(|image| vec![image]))
     }
 
     pub(super) async fn upload_image_chunk(

@@ -184,17 +184,9 @@ impl PreviousPrograms {
 /// node does not run the release, or cannot leave it.
 pub async fn version_after_rollback(
     paths: &NodePaths,
-    release: Digest,
+    left: impl Into<LeftReleases>,
 ) -> Option<io::Result<ProgramVersion>> {
-    version_after_leaving(paths, release.into()).await
-}
-
-/// Like [`version_after_rollback`], for a rollback that leaves several releases.
-pub(super) async fn version_after_leaving(
-    paths: &NodePaths,
-    left: LeftReleases,
-) -> Option<io::Result<ProgramVersion>> {
-    version_in(paths, PreviousPrograms::read(paths, left).await.ok()??.directory).await
+    version_in(paths, PreviousPrograms::read(paths, left.into()).await.ok()??.directory).await
 }
 
 /// Returns the version of the programs in a directory, or of the installed ones. `None` without Kubernetes.
@@ -240,7 +232,7 @@ pub(super) async fn check_upgrade(
         let name = unit.name.as_str();
         let program = releases.program(digest, name).await.map_err(|error| chain(&error))?;
         let scratch = directory.join(CANDIDATE);
-        let checked = release::check_candidate(&host, (unit, &program), spec, &scratch).await;
+        let checked = release::check_flags(&host, (unit, &program), spec, &scratch).await;
         checked.map_err(|error| refusal(&format!("{name} {version}"), &error))?;
     }
     Ok(())
@@ -260,7 +252,7 @@ pub(super) async fn check_rollback(
         let name = unit.name.as_str();
         let checked = if let Some(slot) = &previous.directory {
             let (program, scratch) = (slot.join(name), directory.join(CANDIDATE));
-            release::check_candidate(&host, (unit, &program), spec, &scratch).await
+            release::check_flags(&host, (unit, &program), spec, &scratch).await
         } else {
             release::check_installed(&host, unit, spec).await
         };

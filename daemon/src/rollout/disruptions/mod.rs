@@ -8,6 +8,7 @@ pub mod kubernetes;
 mod left_releases;
 mod reboot;
 mod retry;
+mod skipped_release;
 mod stages;
 #[cfg(test)]
 mod test_slots;
@@ -273,6 +274,8 @@ impl DisruptionExecutor {
             return DisruptionProgress::Failed("the digest of the release is malformed".to_owned());
         };
         let attempt = (request.rollout, request.granted_ms);
+        let skipped =
+            status.group().and_then(|group| skipped_release::refusal(&group.state(), group.me()));
         let order = UpgradeOrder {
             attempt,
             drain: self.drain.update(attempt, permission(request)),
@@ -282,6 +285,7 @@ impl DisruptionExecutor {
             also_leaves: request.also_leaves.clone(),
             is_new: request.instance == self.instance,
             verdict: match request.rejection.as_str() {
+                "" if let Some(reason) = skipped => TrialVerdict::Rejected(reason),
                 "" if request.accepted => TrialVerdict::Accepted,
                 "" => TrialVerdict::Open,
                 reason => TrialVerdict::Rejected(sanitize_within(reason, MAX_ROLLOUT_REASON)),

@@ -18,7 +18,7 @@ use muster_state::command::{
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome, MemberReport};
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, MemberDirectory};
 use muster_types::{ClusterId, ConfigVersion, FeatureLevel, NodeId, NodeName, Role};
-use musterd::certificate::generate_authorities;
+use musterd::pki::certificate::generate_authorities;
 use musterd::raft::RaftGroup;
 
 use node::{LabNode, LabNodeConfig};
@@ -232,7 +232,7 @@ impl Lab {
     }
 
     pub(crate) fn install(&self) -> Command {
-        let now = musterd::clock::now();
+        let now = musterd::process::clock::now();
         let authorities = generate_authorities("demo", &self.cluster, now);
         Command::InstallAuthorities(Box::new(InstallAuthorities { authorities, by: self.id(0) }))
     }

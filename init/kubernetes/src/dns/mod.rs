@@ -50,7 +50,7 @@ use self::forward::Forwarder;
 use self::last_zone::LastZone;
 use self::objects::{EndpointSlice, Service};
 use self::overrides::Overrides;
-use self::settings::{LastSettings, RESOLV_CONF, or_last, with_upstreams};
+use self::settings::{LastSettings, RESOLV_CONF, with_upstreams};
 use crate::api::KubernetesApiClient;
 use crate::api::watch::{self, WatchCache, WatchedObjects};
 use crate::host::DNS_ZONE_FILE;
@@ -130,7 +130,7 @@ pub struct DnsServer {
     specs: SpecReceiver,
     zone: Sender<Arc<Zone>>,
     last_zone: LastZone,
-    last_settings: Option<LastSettings>,
+    last_settings: LastSettings,
     resolver: Sender<Arc<Resolver>>,
     /// Name of the interface with the node's address. Only another pod network needs it.
     node_interface: Sender<Option<String>>,
@@ -140,16 +140,12 @@ pub struct DnsServer {
 }
 
 impl DnsServer {
-    /// Adds the server's address to this machine and listens on it. Starts with the zone of an earlier process.
-    pub async fn listen(specs: &SpecReceiver, cluster: ClusterId) -> io::Result<Self> {
-        Self::listen_with_state(specs, cluster, None).await
-    }
-
-    /// Like [`Self::listen`]. With a directory, it also starts with the settings that an earlier process left there.
-    pub async fn listen_with_state(
+    /// Adds the server's address to this machine and listens on it. Starts with the zone and the settings of an earlier
+    /// process.
+    pub async fn listen(
         specs: &SpecReceiver,
         cluster: ClusterId,
-        state_dir: Option<&Path>,
+        state_dir: &Path,
     ) -> io::Result<Self> {
         let address = SocketAddr::new(specs.borrow().dns_address(), DNS_PORT);
         kernel::add_local_address(address.ip())?;
@@ -160,9 +156,10 @@ impl DnsServer {
         let last_zone = LastZone { path: DNS_ZONE_FILE.into(), cluster };
         let (file, spec) = (last_zone.clone(), Arc::clone(&specs.borrow()));
         let zone = Sender::new(Arc::new(spawn_blocking(move || file.read(&spec.network)).await?));
-        let last_settings = state_dir.map(LastSettings::in_directory);
+        let last_settings = LastSettings::in_directory(state_dir);
         let (file, current) = (last_settings.clone(), specs.borrow().dns.clone());
-        let read = move || with_upstreams(or_last(current, file.as_ref()), RESOLV_CONF.as_ref());
+        let read =
+            move || with_upstreams(current.unwrap_or_else(|| file.read()), RESOLV_CONF.as_ref());
         let resolver = Sender::new(Resolver::new(spawn_blocking(read).await?, cluster));
         Ok(Self {
             udp,
@@ -272,11 +269,8 @@ impl DnsServer {
             let is_new = current != recorded;
             recorded.clone_from(&current);
             let read = spawn_blocking(move || {
-                let settings = or_last(current, file.as_ref());
-                if is_new
-                    && let Some(file) = file
-                    && let Err(error) = file.write(&settings)
-                {
+                let settings = current.unwrap_or_else(|| file.read());
+                if is_new && let Err(error) = file.write(&settings) {
                     warn!(error = chain(&error), "cannot record the settings of DNS for a restart");
                 }
                 with_upstreams(settings, RESOLV_CONF.as_ref())

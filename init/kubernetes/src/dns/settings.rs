@@ -35,11 +35,6 @@ impl LastSettings {
     }
 }
 
-/// Returns the current settings, or else the last ones, or else the defaults. Blocks.
-pub(super) fn or_last(current: Option<DnsSettings>, last: Option<&LastSettings>) -> DnsSettings {
-    current.or_else(|| last.map(LastSettings::read)).unwrap_or_default()
-}
-
 /// Fills in missing upstreams from the operator's file, or if that has none, from the machine's. Blocks.
 pub(super) fn with_upstreams(mut settings: DnsSettings, of_machine: &Path) -> DnsSettings {
     for file in settings.resolv_conf.as_deref().into_iter().chain([of_machine]) {

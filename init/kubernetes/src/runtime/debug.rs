@@ -54,6 +54,8 @@ pub struct DebugRequest {
     pub command: Vec<String>,
     pub ttl: Duration,
     pub has_input: bool,
+    /// `None` for pipes.
+    pub terminal: Option<TerminalSize>,
 }
 
 /// A piece of a container's input.
@@ -83,7 +85,10 @@ impl std::fmt::Debug for DebugRequest {
 pub enum DebugEvent {
     Pulling(ImageReference),
     /// Has the secret for its input.
-    Starting(Vec<u8>),
+    Starting {
+        secret: Vec<u8>,
+        has_terminal: bool,
+    },
     Output(Vec<u8>),
     Errors(Vec<u8>),
     Exited(i32),
@@ -160,15 +165,6 @@ impl DebugContainers {
 
     /// Starts a session, without waiting.
     pub fn start(self: &Arc<Self>, request: DebugRequest) -> io::Result<DebugSession> {
-        self.start_with_terminal(request, None)
-    }
-
-    /// Like [`Self::start`]. `terminal` is `None` for pipes.
-    pub fn start_with_terminal(
-        self: &Arc<Self>,
-        request: DebugRequest,
-        terminal: Option<TerminalSize>,
-    ) -> io::Result<DebugSession> {
         let id = format!("{PREFIX}{:016x}", rand::random::<u64>());
         let (secret, (pieces, input)) = (rand::random(), mpsc::channel(1));
         let mut sessions = self.sessions();
@@ -183,7 +179,7 @@ impl DebugContainers {
         let ((sender, events), mut task) = (mpsc::channel(MAX_QUEUED), JoinSet::new());
         task.spawn(async move {
             let Registration { containers, id } = &registration;
-            let run = Box::pin(containers.run(id, (&request, terminal), (secret, input), &sender));
+            let run = Box::pin(containers.run(id, &request, (secret, input), &sender));
             let ended = timeout(request.ttl, run).await.unwrap_or_else(|_| {
                 let ttl = request.ttl;
                 Err(io::Error::other(format!(
@@ -196,13 +192,8 @@ impl DebugContainers {
         Ok(DebugSession { events, _task: task })
     }
 
-    /// Writes to the input of the container with this secret. An empty piece ends the input.
-    pub async fn write(&self, secret: &[u8], piece: Vec<u8>) -> io::Result<()> {
-        self.send(secret, DebugInput::Bytes(piece)).await
-    }
-
-    /// Sends bytes or a size to the container with this secret.
-    pub async fn send(&self, secret: &[u8], piece: DebugInput) -> io::Result<()> {
+    /// Writes to the input of the container with this secret.
+    pub async fn write(&self, secret: &[u8], piece: DebugInput) -> io::Result<()> {
         let is_it = |input: &&Input| input.secret == secret;
         let pieces =
             self.sessions().values().flatten().find(is_it).map(|input| input.pieces.clone());
@@ -214,7 +205,7 @@ impl DebugContainers {
     async fn run(
         &self,
         id: &str,
-        (request, terminal): (&DebugRequest, Option<TerminalSize>),
+        request: &DebugRequest,
         (secret, input): ([u8; 16], mpsc::Receiver<DebugInput>),
         events: &Events,
     ) -> io::Result<i32> {
@@ -225,14 +216,15 @@ impl DebugContainers {
         }
         let directory = directory().join(id);
         make_directory(&directory, (0, 0), 0o700)?;
-        let mut command = self.command(id, request, terminal.is_some(), &directory);
-        let terminal = terminal.map(|size| PseudoTerminal::attach(&mut command, size));
+        let mut command = self.command(id, request, &directory);
+        let terminal = request.terminal.map(|size| PseudoTerminal::attach(&mut command, size));
         let terminal = terminal.transpose().map_err(failed("open a terminal"))?;
         let mut child = command.spawn().map_err(failed("run ctr"))?;
         // The output of a terminal ends only when no copy of its other side is open.
         drop(command);
         info!(container = id, %image, "debug container started");
-        events.send(Ok(DebugEvent::Starting(secret.to_vec()))).await.ok();
+        let (secret, has_terminal) = (secret.to_vec(), terminal.is_some());
+        events.send(Ok(DebugEvent::Starting { secret, has_terminal })).await.ok();
         let mut feeder = JoinSet::new();
         match terminal.clone() {
             Some(terminal) => feeder.spawn(feed_terminal(terminal, input, child.id())),
@@ -248,13 +240,7 @@ impl DebugContainers {
         status.code().ok_or_else(|| io::Error::other(format!("ctr has ended with {status}")))
     }
 
-    fn command(
-        &self,
-        id: &str,
-        request: &DebugRequest,
-        has_terminal: bool,
-        directory: &Path,
-    ) -> Command {
+    fn command(&self, id: &str, request: &DebugRequest, directory: &Path) -> Command {
         let mut run =
             self.ctr.command(&["run", "--rm", "--privileged", "--allow-new-privs", "--net-host"]);
         for namespace in ["pid", "ipc", "uts"] {
@@ -267,7 +253,7 @@ impl DebugContainers {
         // The directory of kubelet's containers, which the removal of the node empties.
         run.arg(format!("--runc-root={RUN_DIR}/runc"));
         run.arg("--fifo-dir").arg(directory).arg("--pid-file").arg(directory.join("pid"));
-        run.args(has_terminal.then_some("--tty"));
+        run.args(request.terminal.map(|_| "--tty"));
         run.args([request.image.as_str(), id]).args(&request.command).stdin(Stdio::piped());
         run
     }

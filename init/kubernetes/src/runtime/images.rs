@@ -102,14 +102,9 @@ impl ImageStore {
         self.client().await?.digests(namespace).await
     }
 
-    /// Lets the runtime pull an image, as for a pod.
-    pub async fn pull(&self, name: &ImageReference) -> io::Result<ContainerImage> {
-        self.pull_with_logins(name, &[]).await
-    }
-
-    /// Like [`Self::pull`]. A request has room for one login, so each is tried in turn. Without any, the runtime uses
-    /// its own.
-    pub async fn pull_with_logins(
+    /// Lets the runtime pull an image, as for a pod. A request has room for one login, so each is tried in turn.
+    /// Without any, the runtime uses its own.
+    pub async fn pull(
         &self,
         name: &ImageReference,
         logins: &[(&str, &RegistryLogin)],

@@ -96,7 +96,7 @@ impl NodeUpgrader {
     ) -> Option<io::Result<ProgramVersion>> {
         self.paths.kubernetes.as_ref()?;
         let Some(release) = self.evicted_target(&left).await.ok()? else {
-            return kubernetes::version_after_leaving(&self.paths, left).await;
+            return kubernetes::version_after_rollback(&self.paths, left).await;
         };
         match &self.releases.store().get(&release)?.manifest().kubernetes {
             Some(version) => Some(Ok(version.into())),
