@@ -48,8 +48,8 @@ esac
 bin=${MUSTER_BIN:+$(realpath -m -- "$MUSTER_BIN")}
 
 cd "$repository"
-# shellcheck source=tests/common.sh
-. tests/common.sh
+# shellcheck source=deploy/common.sh
+. deploy/common.sh
 # shellcheck source=deploy/package/staging.sh
 . deploy/package/staging.sh
 # shellcheck source=deploy/package/licences.sh

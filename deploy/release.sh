@@ -8,8 +8,8 @@
 # committed files are built. The result depends on the toolchain, so BUILD.txt names it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=tests/common.sh
-. tests/common.sh
+# shellcheck source=deploy/common.sh
+. deploy/common.sh
 fail() { echo "release.sh: $1" >&2 && exit 1; }
 
 (($#)) || { sed -n '2,8s/^# \{0,1\}//p' "$0" >&2; exit 64; }

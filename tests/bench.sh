@@ -3,10 +3,8 @@
 # every measurement. Not part of the tests. Needs root for network namespaces, and stops what it
 # started. Takes about 45 minutes after the build. Use an otherwise idle machine.
 #
-#   tests/bench.sh [--quick] [--json] [--charts DIR] [SECTION…]     tests/bench.sh --list
+#   tests/bench.sh [--quick] [--json] [SECTION…]     tests/bench.sh --list
 #   tests/bench.sh os     only the boot of Muster OS, next to Debian's; `protection`: next to Secure Boot with encryption
-#
-# The charts of docs/: tests/bench.sh --charts docs/charts
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

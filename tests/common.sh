@@ -1,7 +1,6 @@
 # shellcheck shell=bash
 # Shared by tests/*.sh; sourced, from the root of the workspace.
 
-export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 export RUSTDOCFLAGS='-D warnings'
 
 # The tools of `cargo install`. An installed one is used if it is not older than the second version;
@@ -10,17 +9,8 @@ nextest_version=0.9.151 nextest_minimum=0.9.114
 # shellcheck disable=SC2034 # for advisories.sh
 deny_version=0.20.2 deny_minimum=0.19.0
 
-step() {
-  printf '\n== %s\n' "$1"
-  shift
-  local from=$SECONDS
-  "$@"
-  printf '== done in %ds\n' "$((SECONDS - from))"
-}
-
-need_cargo() {
-  command -v cargo >/dev/null || { echo "${0##*/}: Rust is missing: install it with rustup" >&2; exit 1; }
-}
+# shellcheck source=deploy/common.sh
+. deploy/common.sh
 
 need_root() {
   ((EUID == 0)) || { echo "${0##*/}: the lab makes network namespaces: run it as root" >&2; exit 1; }
@@ -78,12 +68,6 @@ prepare_tools() {
 prepare_lab() {
   deploy/prerequisites.sh age etcd-server etcd-client minisign openssl iproute2 nftables strace procps e2fsprogs mount \
     apache2-utils curl docker-registry faketime jq socat tmux vde-switch vde-wirefilter
-}
-
-# Fills target/emulation with optimised programs for Muster OS, and with the musterctl of MUSTER_BIN.
-prepare_emulation() {
-  env -u RUSTC_WORKSPACE_WRAPPER cargo build --locked --profile emulation --target-dir target -p musterd -p muster-boot -p muster-os -p muster-screen
-  ln -sf "$(realpath "${MUSTER_BIN:-target/debug}")/musterctl" target/emulation
 }
 
 prepare_shells() { deploy/prerequisites.sh zsh fish; }

@@ -6,6 +6,8 @@ deploy/prerequisites.sh curl
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export KUBERNETES_MIRROR=file://$work/mirror KUBERNETES_SHA512=
+PATH=$(realpath "${MUSTER_BIN:-target/debug}"):$PATH
+export XDG_CACHE_HOME=$work/cache
 pins=deploy/kubernetes/kubernetes.sha512 script=deploy/kubernetes/download.sh
 mapfile -t programs < <(grep -Po '^programs=\(\K[^)]+' $script | xargs -n1 | sed '$a kubeadm' | LC_ALL=C sort)
 architecture=$(dpkg --print-architecture)
@@ -38,11 +40,11 @@ tar -C "$work" -czf "$archive" kubernetes
 cp "$archive" "$work/mirror/v1.34.99"
 read -r digest _ < <(sha512sum "$archive")
 
-refused 1.34.3 'SHA-512 is wrong'
+refused 1.34.3 'its checksum is'
 refused 1.34.99 'not pinned'
 refused 1.34 'not pinned'
-refused 1.33.4 'cannot download file'
-KUBERNETES_SHA512=${digest:1}x refused 1.34.99 'SHA-512 is wrong'
+refused 1.33.4 'v1.33.4/kubernetes-server'
+KUBERNETES_SHA512=${digest:1}x refused 1.34.99 'hexadecimal'
 KUBERNETES_SHA512=$digest refused 1.34.99 'kube-missing' kube-missing
 KUBERNETES_SHA512=$digest installs 1.34.99
 

@@ -51,6 +51,17 @@ once() {
   mv "$programs.new" "$programs"
 }
 
+# Puts the programs of a version into a directory: version, directory, further programs.
+download() (
+  if [[ ${KUBERNETES_MIRROR:-} != conda-forge ]]; then
+    PATH=${MUSTER_BIN:-$PWD/target/debug}:$PATH exec deploy/kubernetes/download.sh "$@"
+  fi
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  micromamba create --quiet --yes --prefix "$work/env" --channel conda-forge "kubernetes-server=$1" "kubernetes-client=$1"
+  install -D -t "$2" "$work"/env/bin/kube*
+)
+
 need_root
 unset MUSTER_KUBERNETES MUSTER_PREPARED
 ! command -v micromamba >/dev/null || export KUBERNETES_MIRROR=${KUBERNETES_MIRROR:-conda-forge}
@@ -62,12 +73,12 @@ case ${1-} in
     version=1.20.15
     [[ ${KUBERNETES_MIRROR:-} != conda-forge ]] || version=1.20.3
     programs=$cache/kubernetes-$version
-    once deploy/kubernetes/download.sh $version "$programs.new" kubeadm
+    once download $version "$programs.new" kubeadm
     ;;
   debian) once build_from_debian ;;
   newest)
     unpack_packages testing "$cache/testing" containerd kubectl
-    deploy/kubernetes/download.sh "$usual" "$programs" kubeadm
+    download "$usual" "$programs" kubeadm
     install "$cache"/testing/usr/bin/{containerd*,ctr,kubectl} "$programs"
     ;;
   upgrade)
@@ -75,7 +86,7 @@ case ${1-} in
     export MUSTER_KUBERNETES_NEXT=$PWD/target/kubernetes
     version=1.33.4
     programs=$cache/kubernetes-$version
-    once deploy/kubernetes/download.sh "$version" "$programs.new" kubeadm
+    once download "$version" "$programs.new" kubeadm
     set -- "$@" upgrade::
     ;;
   *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;

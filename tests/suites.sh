@@ -31,7 +31,7 @@ tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients l
 tests kubernetes-upgrade serial 'lab two_minors' 'four nodes, from one Kubernetes minor to the next' \
   "$(e2e kubernetes upgrade::)"
 script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
-script download serial '' 'the download of Kubernetes from a local mirror' tests/download.sh
+script download serial 'binaries' 'the download of Kubernetes from a local mirror' tests/download.sh
 script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
 script install serial 'binaries kubernetes' 'the packages, and the install page in containers and a VM' tests/install.sh

@@ -56,10 +56,6 @@ pub(crate) fn create_private_directory(path: &Path) -> Result<(), FileError> {
     Ok(muster_files::create_private_directory(path)?)
 }
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
-const NOT_UTF8: &str = "it is not UTF-8, perhaps UTF-16; save it as UTF-8";
-
 /// Reads a text file of at most `max` bytes.
 pub(crate) fn read(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
     let file = File::open(path).map_err(|error| FileError::Read(path.to_owned(), error))?;
@@ -83,19 +79,14 @@ fn read_from(
     let limit = u64::try_from(max).unwrap_or(u64::MAX).saturating_add(1);
     // A buffer that grows leaves copies of a secret behind. A pipe has no size.
     let capacity = size.filter(|size| *size > 0).unwrap_or(64 << 10).min(max);
-    let mut text = zeroize::Zeroizing::new(String::with_capacity(capacity));
-    file.take(limit).read_to_string(&mut text).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => failed(io::Error::new(error.kind(), NOT_UTF8)),
-        _ => failed(error),
-    })?;
-    if text.len() > max {
+    let mut bytes = zeroize::Zeroizing::new(Vec::with_capacity(capacity));
+    file.take(limit).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() > max {
         return Err(FileError::TooLarge { path: path.to_owned(), max });
     }
-    // Editors on Windows begin a file with this mark.
-    if text.starts_with(BYTE_ORDER_MARK) {
-        text.drain(..BYTE_ORDER_MARK.len_utf8());
-    }
-    Ok(text)
+    muster_config::decode_text(&bytes)
+        .map(zeroize::Zeroizing::new)
+        .map_err(|error| failed(error.into()))
 }
 
 /// A file being written, until [`PendingUserFile::commit`].
@@ -301,12 +292,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_another_encoding_is_refused_with_the_next_step() {
+    fn a_file_in_an_unmarked_encoding_is_refused_with_the_next_step() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         fs::write(&path, [0xFF, 0xFE, b'a', 0]).unwrap();
+        assert_eq!(*read(&path, 10).unwrap(), "a");
+        fs::write(&path, b"caf\xE9").unwrap();
         let error = muster_types::error::chain(&read(&path, 10).unwrap_err());
-        assert!(error.contains("save it as UTF-8"), "{error}");
+        assert!(error.contains("save the file as UTF-8"), "{error}");
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod client;
 mod clock;
 mod components;
 mod context;
+mod curl;
 mod files;
 mod local;
 mod output;

@@ -2,11 +2,13 @@
 //!
 //! Each folder is one subject, with its controllers. A controller is a small loop that compares desired and actual
 //! state, does what is missing, and sleeps until something changes. It is correct from any initial state, even if
-//! events are lost or repeated. [`node`] starts them; [`api`] translates and authorises calls.
+//! events are lost or repeated. [`node`] starts them; [`api`] translates and authorises calls. The folders are layers:
+//! docs/design/11-code-map.md has their order.
 
 pub mod api;
 pub mod audit;
 pub mod config;
+pub mod disruption;
 pub mod etcd;
 pub mod health;
 pub mod install;
@@ -22,3 +24,4 @@ pub mod raft;
 pub mod releases;
 pub mod rollout;
 pub mod startup;
+pub mod status;

@@ -73,8 +73,8 @@ done
 bin=${MUSTER_BIN:+$(realpath -m -- "$MUSTER_BIN")}
 
 cd "$repository"
-# shellcheck source=tests/common.sh
-. tests/common.sh
+# shellcheck source=deploy/common.sh
+. deploy/common.sh
 # shellcheck source=deploy/os/debian.sh
 . deploy/os/debian.sh
 # shellcheck source=deploy/os/extensions.sh

@@ -18,8 +18,8 @@ export PATH=$bin:$PATH
 if [[ ! $run ]]; then
   deploy/prerequisites.sh qemu-system-x86 ovmf iproute2 ${secure:+swtpm socat}
   # An emulated machine is too slow for unoptimised programs.
-  # shellcheck source=tests/common.sh
-  . tests/common.sh
+  # shellcheck source=deploy/common.sh
+  . deploy/common.sh
   MUSTER_BIN=$bin show prepare_emulation
   as_root=()
   ((EUID == 0)) || as_root=(sudo -H)

@@ -9,18 +9,18 @@ use muster_formation::birth::{
     Ballot, BirthCertificate, BirthCommitment, BirthRecord, Founder, Promise, PromiseSigner as _,
     Proposal, ProposalDraft, SettlementValue, SettlementVote,
 };
-use muster_init::units::ProgramVersion;
-use muster_init::units::etcd::client::snapshot::SnapshotDigest;
-use muster_init::units::etcd::{
-    CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdTuning, InitialCluster,
-    InstalledEtcdProgram, TrustedAuthorities,
-};
 use muster_messages::hello::{Admitted, Credentials as Issued};
 use muster_pki::identity::IdentityKey;
 use muster_sources::RememberedPeer;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 use muster_types::{ClusterId, NodeId, Role};
-use musterd::membership::NodeMembership;
+use muster_units::units::ProgramVersion;
+use muster_units::units::etcd::client::snapshot::SnapshotDigest;
+use muster_units::units::etcd::{
+    CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdTuning, InitialCluster,
+    InstalledEtcdProgram, TrustedAuthorities,
+};
+use musterd::machine::membership_file::NodeMembership;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;

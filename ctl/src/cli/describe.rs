@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn a_pending_restart_is_not_listed_as_a_problem() {
         let view = ConfigView::from(NodeConfigStatus {
-            problems: vec![ConfigProblem { path: "kubelet".to_owned(), message: String::new() }],
+            problems: vec![ConfigProblem { path: "kubelet".to_owned(), ..Default::default() }],
             outdated_units: vec!["kubelet".to_owned()],
             ..NodeConfigStatus::default()
         });

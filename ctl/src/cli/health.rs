@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::Args;
 use muster_messages::operator::{Check, HealthReply};
 use muster_types::limits::MAX_MEMBERS;
-use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -119,7 +118,7 @@ impl Health {
                 Err(error) if !error.is_transient() => break outcome,
                 Ok(_) | Err(_) if late => break verdict.or(outcome),
                 Ok(view) => {
-                    if view.checks.iter().any(|check| check.detail.contains(NOT_ASKED)) {
+                    if view.is_incomplete {
                         check_timeout = check_timeout.saturating_mul(2);
                     }
                     if progress.is_plain() {
@@ -240,6 +239,9 @@ pub(crate) struct HealthView {
     checks: Vec<ConditionView>,
     /// None if the node does not report it.
     failure_tolerance: Option<FailureToleranceView>,
+    /// Not every member was asked.
+    #[serde(skip)]
+    is_incomplete: bool,
 }
 
 impl From<HealthReply> for HealthView {
@@ -248,7 +250,7 @@ impl From<HealthReply> for HealthView {
         // An empty list proves nothing, so it counts as unhealthy.
         let healthy = !checks.is_empty() && checks.iter().all(|check| check.passed);
         let failure_tolerance = reply.failure_tolerance.map(FailureToleranceView::from);
-        Self { healthy, checks, failure_tolerance }
+        Self { healthy, checks, failure_tolerance, is_incomplete: reply.incomplete }
     }
 }
 
@@ -318,7 +320,7 @@ mod tests {
         ];
         let warning = "2 control-plane nodes: if one fails, the cluster stops".to_owned();
         let tolerance = FailureTolerance { control_planes: 2, answering: 2, tolerance: 0, warning };
-        HealthReply { checks, failure_tolerance: Some(tolerance) }
+        HealthReply { checks, failure_tolerance: Some(tolerance), incomplete: false }
     }
 
     #[test]
@@ -371,7 +373,7 @@ mod tests {
                 ..Check::default()
             });
             let checks = checks.collect();
-            let view = HealthView::from(HealthReply { checks, failure_tolerance: None });
+            let view = HealthView::from(HealthReply { checks, ..HealthReply::default() });
             view.change_key(["cp-1", "cp-2", "cp-12"].into_iter())
         };
         let first =

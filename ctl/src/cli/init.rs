@@ -233,7 +233,7 @@ impl Init {
             let key = self.encrypt.then(|| (RECOVERY_KEY, add_encryption(&mut node_file)));
             Ok([(NODE_FILE, node_file)].into_iter().chain(key).collect())
         };
-        self.options.write((&self.name, self.control_planes), store, endpoints, documents)
+        self.options.write(&self.name, self.control_planes, store, endpoints, documents)
     }
 }
 
@@ -257,7 +257,8 @@ impl InitOptions {
     /// Writes the context of a new cluster, and the files that `documents` returns by their names.
     pub(crate) fn write(
         self,
-        (name, control_planes): (&NodeName, u8),
+        name: &NodeName,
+        control_planes: u8,
         store: &ContextStore,
         endpoints: &[String],
         documents: impl FnOnce(&NewCluster) -> Result<GeneratedFiles, ConfigError>,

@@ -311,7 +311,7 @@ impl ApiClient {
         let retry_until = Instant::now() + RETRY_TIMEOUT.min(self.timeout);
         let (mut not_ready, mut has_found) = (None, false);
         loop {
-            match self.try_endpoints((kind, what), &message, &call, deadline).await {
+            match self.try_endpoints(kind, what, &message, &call, deadline).await {
                 Ok(reply) => return Ok(reply),
                 Err(error @ CallError::NotReady { .. }) => not_ready = Some(error),
                 Err(error) if error.is_without_room() => not_ready = Some(error),
@@ -349,7 +349,8 @@ impl ApiClient {
     /// Tries one endpoint after the other until one gives a final answer.
     async fn try_endpoints<Q: Clone, R>(
         &mut self,
-        (kind, what): (CallIdempotency, &'static str),
+        kind: CallIdempotency,
+        what: &'static str,
         message: &Q,
         call: &impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
         deadline: Instant,

@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use data_encoding::HEXLOWER;
 use muster_types::text::sanitize;
@@ -11,14 +10,8 @@ use ring::digest::{Algorithm, Context, SHA256, SHA512};
 
 use super::error::ComponentError;
 use super::list::{Component, Download};
+use crate::curl::{self, DownloadError};
 use crate::files::FileError;
-
-/// A transfer that stands still for a minute fails. No component is near 2 GiB.
-const CURL_OPTIONS: &str = "--fail --silent --show-error --location --globoff --netrc-optional --retry 2 \
-    --connect-timeout 20 --speed-limit 1 --speed-time 60 --max-filesize 2G --proto-redir =https,http";
-
-/// curl's exit code if it cannot write its output.
-const CURL_WRITE_ERROR: i32 = 23;
 
 /// A download with the right checksum.
 #[derive(Debug)]
@@ -41,7 +34,7 @@ pub(super) fn obtain(
     report(&format!("Downloading {name} {version}"));
     let (partial, mut failures) = (cache.join("partial"), Vec::new());
     for url in &download.urls {
-        let outcome = curl(url, &partial).and_then(|transfer| match transfer {
+        let outcome = transfer(url, &partial).and_then(|transfer| match transfer {
             Ok(()) => Ok(verify(&partial, download)?),
             Err(why) => Ok(Err(why)),
         });
@@ -58,16 +51,13 @@ pub(super) fn obtain(
 }
 
 /// The inner error is one that another URL may not have.
-fn curl(url: &str, to: &Path) -> Result<Result<(), String>, ComponentError> {
-    let mut curl = Command::new("curl");
-    curl.args(CURL_OPTIONS.split_whitespace()).arg("--output").arg(to).arg("--url").arg(url);
-    let output = curl.stdin(Stdio::null()).output().map_err(ComponentError::NoCurl)?;
-    let printed = String::from_utf8_lossy(&output.stderr);
-    let why = printed.lines().next_back().map_or_else(|| output.status.to_string(), sanitize);
-    match output.status.code() {
-        Some(0) => Ok(Ok(())),
-        Some(CURL_WRITE_ERROR) => Err(ComponentError::Write(to.to_owned(), io::Error::other(why))),
-        _ => Ok(Err(why)),
+fn transfer(url: &str, to: &Path) -> Result<Result<(), String>, ComponentError> {
+    let unwritten = |error| ComponentError::Write(to.to_owned(), error);
+    match curl::download(url.as_ref(), &File::create(to).map_err(unwritten)?) {
+        Ok(()) => Ok(Ok(())),
+        Err(DownloadError::NoCurl(error)) => Err(ComponentError::NoCurl(error)),
+        Err(DownloadError::Write(why)) => Err(unwritten(io::Error::other(why))),
+        Err(DownloadError::Transfer(why)) => Ok(Err(why)),
     }
 }
 

@@ -5,6 +5,7 @@ mod accept;
 mod denials;
 pub mod hello;
 pub mod listen;
+pub mod local;
 pub mod node;
 pub mod operator;
 pub mod relay;

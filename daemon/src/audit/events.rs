@@ -20,10 +20,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::health::node_status::NodeStatusProvider;
-use crate::health::status::{NodeStatus, StatusReader};
 use crate::process::version::VERSION;
 use crate::raft::codec::encode;
+use crate::status::LocalNode;
+use crate::status::{NodeStatus, StatusReader};
 
 /// Events that wait to be recorded. Further ones are dropped.
 const QUEUE_CAPACITY: usize = 64;
@@ -42,7 +42,7 @@ const DOWN_BURST: u32 = 256;
 
 /// Runs until `stop`.
 pub async fn run(
-    node: Arc<NodeStatusProvider>,
+    node: Arc<LocalNode>,
     liveness: watch::Receiver<LivenessView>,
     stop: CancellationToken,
 ) {
@@ -110,11 +110,7 @@ fn changes(before: &NodeStatus, now: &NodeStatus) -> Vec<ObservedEvent> {
 }
 
 /// Makes one attempt. An older control plane is not asked: it would take the call for an attack.
-pub(crate) async fn record(
-    node: &NodeStatusProvider,
-    event: &ObservedEvent,
-    nonce: u64,
-) -> Option<()> {
+pub(crate) async fn record(node: &LocalNode, event: &ObservedEvent, nonce: u64) -> Option<()> {
     if let Some(group) = node.status.group() {
         group.state().check_feature_level(event.feature_level()).ok()?;
         // Without a majority each attempt would leave an entry in the log.

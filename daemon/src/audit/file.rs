@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_init::logs::{LogConfig, LogWriter, ProcessLog};
 use muster_messages::node::FetchAuditRequest;
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::{ClusterId, LogIndex, UnixMillis};
+use muster_units::logs::{LogConfig, LogWriter, ProcessLog};
 use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -22,10 +22,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::health::status::StatusWriter;
 use crate::process::clock;
 use crate::raft::RaftGroup;
 use crate::raft::codec::decode;
+use crate::status::StatusWriter;
 use muster_state::{AuditAction, AuditEntry, AuditExport};
 
 /// Size in bytes at which the file is rotated, and the number of older files: 96 MiB in all.

@@ -4,28 +4,95 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use muster_config::{
     ClusterConfig, ManagedFile, NodeSettings, RequiredDevices, settings_of_worker,
 };
-use muster_init::settings::{MachineSettings, ManagedResource, ResourceContent};
-use muster_messages::node::ConfigFile;
+use muster_messages::node::{ConfigFile, FetchConfigReply};
+use muster_messages::operator as wire;
 use muster_os::paths::is_muster_os;
-use muster_state::ClusterState;
-use muster_types::{NodeName, Role};
+use muster_state::{ClusterState, ConfigRevision};
+use muster_types::{ConfigFiles, ConfigVersion, NodeName, Role, UnixMillis};
+use muster_units::settings::{MachineSettings, ManagedResource, ResourceContent};
+use tokio::sync::watch;
 
 use super::registries;
 
-/// Returns the configuration in force.
-pub fn of_state(state: &ClusterState) -> Result<ClusterConfig, String> {
-    let files = state.current_revision().map(|revision| revision.files.clone()).unwrap_or_default();
-    ClusterConfig::parse(&files).map_err(|error| error.to_string())
+/// The files of one version, parsed.
+pub type ParsedConfig = Result<Arc<ClusterConfig>, String>;
+
+/// Yields the version in force; `None` until it is known.
+pub type ConfigReceiver = watch::Receiver<Option<Arc<AgreedConfig>>>;
+
+/// The version in force, as the controllers of a node get it.
+#[derive(Debug)]
+pub struct AgreedConfig {
+    pub version: ConfigVersion,
+    pub config: ParsedConfig,
+    /// Present while the version is on trial.
+    pub fallback: Option<Fallback>,
 }
 
-/// Returns the configuration that these files make.
-pub fn of_files(files: &[ConfigFile]) -> Result<ClusterConfig, String> {
-    let files = files.iter().map(|file| (file.name.clone(), file.text.clone())).collect();
-    ClusterConfig::parse(&files).map_err(|error| error.to_string())
+/// The version that follows a trial, unless an operator confirms that.
+#[derive(Debug)]
+pub struct Fallback {
+    pub version: ConfigVersion,
+    pub config: ParsedConfig,
+    /// The rest of the trial, when this value was made.
+    pub left: Duration,
+}
+
+impl AgreedConfig {
+    /// Returns that of a control-plane node's state.
+    pub fn of_state(state: &ClusterState, now: UnixMillis) -> Self {
+        let fallback = state.config_trial().map(|trial| {
+            let revision = state.revisions().find(|revision| revision.version == trial.previous);
+            Fallback {
+                version: trial.previous,
+                config: revision
+                    .map_or_else(|| Ok(Arc::default()), |revision| parse(&revision.files)),
+                left: trial.ends_at.saturating_duration_since(now),
+            }
+        });
+        Self { version: state.config_version(), config: of_state(state), fallback }
+    }
+
+    /// Returns the version that follows the trial; `None` without a trial.
+    pub fn reverted(&self) -> Option<Self> {
+        let Fallback { version, config, .. } = self.fallback.as_ref()?;
+        Some(Self { version: *version, config: config.clone(), fallback: None })
+    }
+}
+
+impl From<FetchConfigReply> for AgreedConfig {
+    fn from(reply: FetchConfigReply) -> Self {
+        let read = |files: Vec<ConfigFile>| {
+            parse(&files.into_iter().map(|file| (file.name, file.text)).collect())
+        };
+        let fallback = reply.fallback.map(|fallback| Fallback {
+            version: ConfigVersion(fallback.version),
+            config: read(fallback.files),
+            left: Duration::from_millis(fallback.left_ms),
+        });
+        Self { version: ConfigVersion(reply.version), config: read(reply.files), fallback }
+    }
+}
+
+/// Returns the configuration in force in a state. A caller that has caught up needs that of its own state, and the
+/// published one may be behind. So the last result is kept here, and all states with that revision share it.
+pub fn of_state(state: &ClusterState) -> ParsedConfig {
+    static LAST: Mutex<Option<(Weak<ConfigRevision>, ParsedConfig)>> = Mutex::new(None);
+    let Some(revision) = state.current_revision() else { return Ok(Arc::default()) };
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    last.take_if(|(known, _)| known.as_ptr() != Arc::as_ptr(&revision));
+    last.get_or_insert_with(|| (Arc::downgrade(&revision), parse(&revision.files))).1.clone()
+}
+
+/// Parses the files of a version.
+pub fn parse(files: &ConfigFiles) -> ParsedConfig {
+    ClusterConfig::parse(files).map(Arc::new).map_err(|error| error.to_string())
 }
 
 /// Reduces the files of a message to the settings of a worker. Takes as long as parsing them.
@@ -72,6 +139,34 @@ fn parameter_refusal(path: &str) -> Option<String> {
     muster_os::managed_files::parameter_refusal(path).filter(|_| is_muster_os())
 }
 
+/// Returns the files and kernel parameters that this machine must not have, each with the reason.
+pub fn refused(settings: &NodeSettings) -> BTreeMap<String, String> {
+    let files = settings.files.iter();
+    let files =
+        files.filter_map(|(path, file)| Some((path.display().to_string(), refusal(path, file)?)));
+    files
+        .chain(
+            settings
+                .sysctls
+                .keys()
+                .filter_map(|path| Some((path.clone(), parameter_refusal(path)?))),
+        )
+        .collect()
+}
+
+/// Returns the problems of a node as messages. Those of `ineffective` are harmless.
+pub fn problem_messages(
+    problems: BTreeMap<String, String>,
+    ineffective: BTreeMap<String, String>,
+) -> Vec<wire::ConfigProblem> {
+    let all = ineffective.into_iter().map(|(path, why)| (path, (why, true)));
+    let all: BTreeMap<_, _> =
+        all.chain(problems.into_iter().map(|(path, why)| (path, (why, false)))).collect();
+    all.into_iter()
+        .map(|(path, (message, harmless))| wire::ConfigProblem { path, message, harmless })
+        .collect()
+}
+
 /// Returns the settings that have no effect on this node, each with the reason.
 pub fn ineffective(
     settings: &NodeSettings,
@@ -83,12 +178,6 @@ pub fn ineffective(
     });
     let reasons =
         paths.map(|path| (path, "has no effect: this node runs no Kubernetes".to_owned()));
-    let files = settings.files.iter();
-    let files =
-        files.filter_map(|(path, file)| Some((path.display().to_string(), refusal(path, file)?)));
-    let files = files.chain(
-        settings.sysctls.keys().filter_map(|path| Some((path.clone(), parameter_refusal(path)?))),
-    );
     let of_host = settings.host.beyond_checks().into_iter().filter(|_| !is_muster_os());
     let of_host = of_host.map(|path| {
         let has_vip =
@@ -97,7 +186,7 @@ pub fn ineffective(
         (path, format!("has no effect{except}: it is managed by the host, which is not Muster OS"))
     });
     let reasons = reasons.chain(shutdown_without_logind(settings).filter(|_| has_kubernetes));
-    reasons.chain(settings.telemetry.ineffective()).chain(files).chain(of_host).collect()
+    reasons.chain(settings.telemetry.ineffective()).chain(of_host).collect()
 }
 
 /// Returns kubelet's settings for a graceful shutdown, if it cannot ask systemd-logind to delay one.
@@ -143,6 +232,30 @@ pub fn missing_devices(devices: &RequiredDevices) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_version_on_trial_comes_with_its_parsed_fallback() {
+        let files = |zone: &str| {
+            let text = format!("machine: {{nodeLabels: {{zone: {zone}}}}}");
+            vec![ConfigFile { name: "a.yaml".to_owned(), text }]
+        };
+        let zone = |agreed: &AgreedConfig| {
+            let settings =
+                agreed.config.as_ref().unwrap().settings(&"a".parse().unwrap(), Role::Worker);
+            (agreed.version.0, settings.labels["zone"].clone())
+        };
+        let fallback =
+            muster_messages::node::ConfigFallback { version: 2, files: files("old"), left_ms: 5 };
+        let tried = AgreedConfig::from(FetchConfigReply {
+            version: 3,
+            files: files("new"),
+            fallback: Some(fallback),
+        });
+        assert_eq!(zone(&tried), (3, "new".to_owned()));
+        let reverted = tried.reverted().unwrap();
+        assert_eq!(zone(&reverted), (2, "old".to_owned()));
+        assert!(reverted.reverted().is_none());
+    }
 
     #[test]
     fn mirrors_become_files_on_a_node_with_kubernetes_unless_a_file_is_given() {

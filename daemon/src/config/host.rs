@@ -18,7 +18,7 @@ use tracing::info;
 
 use super::own_hold::OwnHold;
 use super::source::WorkerConfigSource;
-use crate::health::status::StatusReader;
+use crate::status::StatusReader;
 
 /// Time for networkd to carry a change out. Until then, the old settings may still answer.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ pub struct HostSettings {
     source: WorkerConfigSource,
 }
 
-pub(super) async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     spawn_blocking(work).await.map_err(|error| error.to_string())?

@@ -3,8 +3,7 @@
 
 pub mod agreed;
 pub mod host;
-pub(crate) mod maintenance;
-mod own_hold;
+pub(crate) mod own_hold;
 pub mod registries;
 pub mod settings;
 pub mod source;

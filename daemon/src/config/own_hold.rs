@@ -13,14 +13,14 @@ use crate::raft::RaftGroup;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A hold of this node. If it is dropped, the leader frees it once the node's etcd answers.
-pub(super) struct OwnHold {
+pub(crate) struct OwnHold {
     group: RaftGroup,
     take: TakeSlot,
 }
 
 impl OwnHold {
     /// Waits for the slot. A node that is not ready and reaches no leader needs none: its change may be the repair.
-    pub(super) async fn take(
+    pub(crate) async fn take(
         group: RaftGroup,
         operation: SlotOperation,
         patience: Duration,
@@ -62,7 +62,7 @@ impl OwnHold {
     }
 
     /// Keeps the slot for as long as it is polled. A hold expires, so each is replaced by a new one in time.
-    pub(super) async fn keep(mut self) {
+    pub(crate) async fn keep(mut self) {
         loop {
             sleep(HOLD_TIMEOUT / 3).await;
             let next = TakeSlot { nonce: rand::random(), ..self.take.clone() };
@@ -76,13 +76,13 @@ impl OwnHold {
     }
 
     /// Ends a hold under which nothing has gone down.
-    pub(super) async fn free(&self) {
+    pub(crate) async fn free(&self) {
         let change = SlotChange::Free { nonce: self.take.nonce };
         self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
     }
 
     /// Ends the trial. The node keeps the slot until its etcd answers.
-    pub(super) async fn leave(self) {
+    pub(crate) async fn leave(self) {
         let change = SlotChange::Advance { nonce: self.take.nonce, phase: HoldPhase::Returning };
         self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
     }

@@ -7,9 +7,9 @@ use muster_config::{
     ANY_REGISTRY, DOCKER_HUB, DOCKER_HUB_HOST, KubernetesSettings, RegistryAuth, RegistryConfig,
 };
 use muster_files::PRIVATE_MODE;
-use muster_init::settings::{MachineSettings, ManagedResource, ResourceContent};
 use muster_kubernetes::host::REGISTRY_CONFIG_DIR;
 use muster_kubernetes::registry_logins::{RegistryLogin, RegistryLogins};
+use muster_units::settings::{MachineSettings, ManagedResource, ResourceContent};
 
 /// Directory of the certificates, below [`REGISTRY_CONFIG_DIR`]. No registry has this name.
 const CERTIFICATES: &str = "_muster";

@@ -7,26 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use muster_init::settings::{
-    ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
-};
-use muster_messages::node::{ConfigFile, FetchConfigReply};
 use muster_os::data_disks;
 use muster_state::feature_level::WORKERS_WITHOUT_SECRETS;
 use muster_types::{ConfigVersion, NodeName, Role};
+use muster_units::settings::{
+    ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
+};
 use ring::digest::{SHA256, digest};
-use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use crate::config::agreed;
+use crate::config::agreed::{self, AgreedConfig, ConfigReceiver, ParsedConfig};
 use crate::config::host::HostSettings;
 use crate::config::registries;
 use crate::config::worker_file::WorkerFile;
-use crate::health::status::{ConfigStatus, NodeStatus, StatusWriter};
+use crate::machine::state_dir::StateDir;
 use crate::process::clock;
-use crate::startup::state_dir::StateDir;
+use crate::status::{ConfigStatus, NodeStatus, StatusWriter};
 
 /// Interval at which settings are read back.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,7 +43,7 @@ pub struct SettingsController {
     /// The record of the settings lies directly in it.
     pub state_dir: PathBuf,
     pub has_kubernetes: bool,
-    pub current: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub current: ConfigReceiver,
     pub status: StatusWriter,
     /// Only on Muster OS.
     pub host: Option<HostSettings>,
@@ -60,12 +58,15 @@ impl SettingsController {
         let Some(mut store) = stop.run_until_cancelled(self.open()).await else { return };
         let mut desired = store.desired().clone();
         let mut unreadable = None;
-        let mut last_read = None;
+        let mut last_read: Option<Arc<AgreedConfig>> = None;
         let mut status = ConfigStatus::default();
         while !stop.is_cancelled() {
             let current = self.current.borrow_and_update().clone();
             // Once: the time that is left of a trial counts from its arrival.
-            if let Some(current) = current.filter(|current| last_read.as_ref() != Some(current)) {
+            let is_read = |current: &Arc<_>| {
+                last_read.as_ref().is_some_and(|last| Arc::ptr_eq(last, current))
+            };
+            if let Some(current) = current.filter(|current| !is_read(current)) {
                 // After a recovery, other files may have the same number.
                 status.digest.clear();
                 match self.desired(last_read.insert(current)) {
@@ -122,12 +123,12 @@ impl SettingsController {
     /// Applies the settings that only Muster OS has, and returns their problems.
     async fn converge_host(
         &self,
-        current: Option<&FetchConfigReply>,
+        current: Option<&AgreedConfig>,
         status: &mut ConfigStatus,
     ) -> BTreeMap<String, String> {
         let Some(host) = &self.host else { return BTreeMap::new() };
         let own = current.and_then(|current| {
-            let settings = agreed::of_files(&current.files).ok()?.settings(&self.name, self.role);
+            let settings = current.config.as_ref().ok()?.settings(&self.name, self.role);
             Some(settings.host)
         });
         let disks = own.as_ref().and_then(|own| own.disks.clone());
@@ -168,16 +169,9 @@ impl SettingsController {
     }
 
     /// Enters the digest and the flags of the version that is applied.
-    fn summarize(
-        &self,
-        current: &FetchConfigReply,
-        version: ConfigVersion,
-        status: &mut ConfigStatus,
-    ) {
-        let fallback = current.fallback.as_ref().filter(|fallback| fallback.version == version.0);
-        let Ok(config) =
-            agreed::of_files(fallback.map_or(&current.files, |fallback| &fallback.files))
-        else {
+    fn summarize(&self, current: &AgreedConfig, version: ConfigVersion, status: &mut ConfigStatus) {
+        let fallback = current.fallback.as_ref().filter(|fallback| fallback.version == version);
+        let Ok(config) = fallback.map_or(&current.config, |fallback| &fallback.config) else {
             return;
         };
         let settings = config.settings(&self.name, self.role);
@@ -191,9 +185,10 @@ impl SettingsController {
         let sum = digest(&SHA256, serde_json::json!(settings.values()).to_string().as_bytes());
         status.digest = HEXLOWER.encode(&sum.as_ref()[..6]);
         status.ineffective = agreed::ineffective(&settings, self.role, self.has_kubernetes);
+        status.refused = agreed::refused(&settings);
         status.pod_network = settings.kubernetes.pod_network;
         status.flags = settings.kubernetes.flags;
-        status.flags.insert(muster_init::units::etcd::NAME.as_str(), settings.etcd_flags);
+        status.flags.insert(muster_units::units::etcd::NAME.as_str(), settings.etcd_flags);
         status.devices = settings.devices;
     }
 
@@ -205,18 +200,17 @@ impl SettingsController {
 
     /// The settings of this node in a version. The error is for a version of the configuration that this
     /// version of Muster cannot read: the settings stay as they are.
-    fn desired(&self, current: &FetchConfigReply) -> Result<DesiredSettings, String> {
-        let settings = |files: &[ConfigFile]| {
-            let config = agreed::of_files(files)?;
-            let own = config.settings(&self.name, self.role);
+    fn desired(&self, current: &AgreedConfig) -> Result<DesiredSettings, String> {
+        let settings = |config: &ParsedConfig| {
+            let own = config.clone()?.settings(&self.name, self.role);
             Ok::<_, String>(agreed::resources(own, self.has_kubernetes))
         };
         let fallback = current.fallback.as_ref().map(|fallback| {
-            let at = clock::now_millis().saturating_add(Duration::from_millis(fallback.left_ms));
-            let (version, settings) = (ConfigVersion(fallback.version), settings(&fallback.files)?);
+            let at = clock::now_millis().saturating_add(fallback.left);
+            let (version, settings) = (fallback.version, settings(&fallback.config)?);
             Ok::<_, String>(FallbackSettings { version, settings, at })
         });
-        let (version, settings) = (ConfigVersion(current.version), settings(&current.files)?);
+        let (version, settings) = (current.version, settings(&current.config)?);
         Ok(DesiredSettings { version, settings, fallback: fallback.transpose()? })
     }
 }
@@ -271,6 +265,9 @@ fn update(
 mod tests {
     use muster_messages::node::ConfigFallback;
 
+    use muster_messages::node::{ConfigFile, FetchConfigReply};
+    use tokio::sync::watch;
+
     use super::*;
 
     /// The bug: it was applied again until the leader ended the trial.
@@ -323,7 +320,7 @@ mod tests {
         let labelled = |zone: &str| {
             let text = format!("machine: {{nodeLabels: {{zone: {zone}}}}}");
             let files = vec![ConfigFile { name: "a.yaml".to_owned(), text }];
-            Some(Arc::new(FetchConfigReply { version: 5, files, fallback: None }))
+            Some(Arc::new(FetchConfigReply { version: 5, files, fallback: None }.into()))
         };
         let (source, current) = watch::channel(labelled("a"));
         let controller =
@@ -346,7 +343,7 @@ mod tests {
             role: Role::Worker,
             state_dir: state_dir.to_owned(),
             has_kubernetes: false,
-            current: watch::channel(Some(Arc::new(current))).1,
+            current: watch::channel(Some(Arc::new(current.into()))).1,
             status: StatusWriter::new(None, Vec::new()),
             host: None,
             worker_file: None,

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_ok;
-use muster_messages::node::{ConfigFallback, FetchConfigReply, FetchConfigRequest};
+use muster_messages::node::{FetchConfigReply, FetchConfigRequest};
 use muster_services::node::node_client::NodeClient;
-use muster_state::view;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::limits::MAX_MESSAGE;
 use muster_types::{ConfigVersion, NodeId};
@@ -17,8 +16,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
 
-use crate::health::status::StatusReader;
+use super::agreed::AgreedConfig;
 use crate::raft::RaftGroup;
+use crate::status::StatusReader;
 
 /// Time limit for a control-plane node to send the configuration.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const TRIAL_MARGIN: Duration = Duration::from_secs(3);
 
 /// The current version, `None` until it is known.
-pub type CurrentConfig = watch::Sender<Option<Arc<FetchConfigReply>>>;
+pub type CurrentConfig = watch::Sender<Option<Arc<AgreedConfig>>>;
 
 /// Publishes the configuration of this control-plane node's state until `stop`.
 pub async fn run(group: RaftGroup, current: CurrentConfig, stop: CancellationToken) {
@@ -40,8 +40,10 @@ pub async fn run(group: RaftGroup, current: CurrentConfig, stop: CancellationTok
         let state = Arc::clone(&states.borrow_and_update());
         let key = (state.config_version(), state.config_trial());
         if state.birth().is_some() && last != Some(key) {
-            let reply = view::current_config(&state, group.deadline_time());
-            current.send_replace(Some(Arc::new(reply)));
+            current.send_replace(Some(Arc::new(AgreedConfig::of_state(
+                &state,
+                group.deadline_time(),
+            ))));
             last = Some(key);
         }
         drop(state);
@@ -82,7 +84,7 @@ impl WorkerConfigSource {
             let is_due = wanted.is_some() && (wanted != last || is_over);
             if let Some(first) = wanted.filter(|_| is_due).and_then(first_version) {
                 (last, trial_end) = (wanted, None);
-                self.current.send_replace(Some(Arc::new(first)));
+                self.current.send_replace(Some(Arc::new(first.into())));
             } else if is_due {
                 match stop.run_until_cancelled(self.fetch(next_peer, is_over)).await {
                     None => return,
@@ -92,7 +94,7 @@ impl WorkerConfigSource {
                         let left =
                             reply.fallback.as_ref().map(|f| Duration::from_millis(f.left_ms));
                         trial_end = left.map(|left| Instant::now() + left + TRIAL_MARGIN);
-                        self.current.send_replace(Some(Arc::new(reply)));
+                        self.current.send_replace(Some(Arc::new(reply.into())));
                     }
                     Some(Err(status)) => {
                         debug!(%status, "configuration not fetched");
@@ -149,21 +151,22 @@ fn peers_to_ask<T>(peers: &[T], next: usize, is_trial_over: bool) -> &[T] {
 }
 
 /// Returns the version that a cluster is born with, if the cluster view names it. It has no settings, so no
-/// node is asked. An older control-plane node would take the question for an attack.
+/// node is asked.
 fn first_version((version, is_on_trial): (u64, bool)) -> Option<FetchConfigReply> {
     let is_first = version <= ConfigVersion::FIRST.0 && !is_on_trial;
     is_first.then(|| FetchConfigReply { version, ..FetchConfigReply::default() })
 }
 
 /// Replaces a version on trial by the one before. Returns true if there was one.
-fn revert(current: &mut Option<Arc<FetchConfigReply>>) -> bool {
-    let fallback = current.as_ref().and_then(|current| current.fallback.clone());
-    let Some(ConfigFallback { version, files, .. }) = fallback else { return false };
+fn revert(current: &mut Option<Arc<AgreedConfig>>) -> bool {
+    let Some(before) = current.as_ref().and_then(|current| current.reverted()) else {
+        return false;
+    };
     warn!(
-        version,
+        version = before.version.0,
         "no control-plane node answers after the trial; returning to the configuration before"
     );
-    *current = Some(Arc::new(FetchConfigReply { version, files, fallback: None }));
+    *current = Some(Arc::new(before));
     true
 }
 

@@ -18,7 +18,7 @@ use muster_pki::token::{Token, TokenId};
 use muster_types::error::chain;
 use tracing::info;
 
-use crate::process::args::DEFAULT_CONFIG;
+use crate::machine::node_paths::DEFAULT_CONFIG;
 
 /// Has the path of the file that `musterd install` has copied, if that had secrets.
 pub(crate) const SOURCE_FILE: &str = "/etc/muster/installed-from";
@@ -96,9 +96,10 @@ pub(crate) fn scrub_copy(path: &Path) -> io::Result<()> {
 /// Returns `None` unless a regular file is there and has secrets. A FIFO keeps nothing.
 fn read_without_secrets(path: &Path) -> Option<Zeroizing<String>> {
     fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
-    let mut text = Zeroizing::new(String::new());
-    fs::File::open(path).ok()?.take(MAX_BYTES as u64 + 1).read_to_string(&mut text).ok()?;
-    without_secrets(&text)
+    let mut bytes = Zeroizing::new(Vec::new());
+    let read = fs::File::open(path).ok()?.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes);
+    read.ok().filter(|length| *length <= MAX_BYTES)?;
+    without_secrets(&Zeroizing::new(muster_config::decode_text(&bytes).ok()?))
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use muster_init::units::etcd::client::{AlarmKind, RaisedEtcdAlarm};
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_types::etcd::EtcdMemberId;
+use muster_units::units::etcd::client::{AlarmKind, RaisedEtcdAlarm};
 use tonic::Status;
 
 /// Separates an alarm from the member that has it, in the errors of a member's status.

@@ -1,8 +1,8 @@
 //! The status of one node's etcd, with errors as a call returns them.
 
-use muster_init::units::etcd::client::{EtcdCallError, MemberClient, MemberStatus};
 use muster_state::ClusterState;
 use muster_types::NodeId;
+use muster_units::units::etcd::client::{EtcdCallError, MemberClient, MemberStatus};
 use tonic::Status;
 
 /// Returns the status of a node's etcd. Fails if another node has taken its address, and answers in its place.

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use muster_init::units::etcd::client::{CallErrorKind, EtcdCallError, EtcdClient};
+use muster_units::units::etcd::client::{CallErrorKind, EtcdCallError, EtcdClient};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::learner::LearnerWatch;
-use crate::etcd::clients::EtcdClients;
-use crate::health::status::StatusWriter;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
+use crate::status::StatusWriter;
 use muster_state::etcd::{EtcdMemberPhase, EtcdMembershipStep, EtcdObservation, next_step};
 use muster_state::{ClusterState, Command, EtcdChange};
 use muster_types::NodeId;

@@ -1,7 +1,6 @@
-//! etcd on this node and in the cluster: its controllers, clients, snapshots and restore.
+//! etcd on this node and in the cluster: its controllers, snapshots and restore.
 
 pub(crate) mod alarms;
-pub mod clients;
 pub(crate) mod comparison;
 mod learner;
 pub(crate) mod live_restore;

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use muster_init::units::etcd::{EtcdPeerRoute, EtcdPeerRoutes, EtcdUnit, HistoryChecks};
 use muster_types::NodeId;
+use muster_units::units::etcd::{EtcdPeerRoute, EtcdPeerRoutes, EtcdUnit, HistoryChecks};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::health::status::StatusReader;
 use crate::raft::RaftGroup;
+use crate::status::StatusReader;
 
 /// Time limit of one comparison. The session may be one with a former process of the node.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,18 +12,18 @@ use std::path::{Path, PathBuf};
 use muster_backup::{EtcdBackup, REVISION_STEP, check_secrets};
 use muster_config::NodeConfig;
 use muster_formation::birth::{BirthCommitment, BirthRecord};
-use muster_init::units::etcd::EtcdSpec;
-use muster_init::units::etcd::client::snapshot::SnapshotDigest;
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::restore::{RestoreError, restore};
 use muster_pki::encryption_key::EncryptionKey;
 use muster_state::rotation::FIRST_ENCRYPTION_KEY;
 use muster_types::etcd::{EtcdGeneration, InitialClusterState};
+use muster_units::units::etcd::EtcdSpec;
+use muster_units::units::etcd::client::snapshot::SnapshotDigest;
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::restore::{RestoreError, restore};
 use tracing::{info, warn};
 
+use crate::machine::identity;
+use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
-use crate::startup::prepare::identity;
-use crate::startup::state_dir::StateDir;
 use muster_types::error::chain;
 
 /// Second line of the marker file, if the founders raise the revision.

@@ -11,30 +11,10 @@ use muster_files::{PRIVATE_MODE, WriteError};
 use muster_types::UnixMillis;
 use muster_types::number::parse_digits;
 
+use crate::status::{SavedSnapshot, SnapshotFiles};
+
 /// ISO 8601 in its basic format, in UTC.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-
-/// One snapshot on the disk.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SavedSnapshot {
-    number: u64,
-    pub path: PathBuf,
-    /// In whole seconds.
-    pub time: UnixMillis,
-    pub bytes: u64,
-    pub is_uploaded: bool,
-}
-
-/// The contents of the directory.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SnapshotFiles {
-    /// Oldest first.
-    pub saved: Vec<SavedSnapshot>,
-    /// Time of the newest snapshot that was uploaded. It may be deleted by now.
-    pub last_upload: Option<UnixMillis>,
-    /// The reason why an old file is still there.
-    pub problem: Option<String>,
-}
 
 impl SavedSnapshot {
     pub fn mark_uploaded(&self) -> Result<(), WriteError> {

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_init::units::etcd::client::snapshot::{self, SaveError, VerifiedSnapshot};
-use muster_init::units::etcd::client::{EtcdCallError, MemberClient};
+use muster_units::units::etcd::client::snapshot::{self, SaveError, VerifiedSnapshot};
+use muster_units::units::etcd::client::{EtcdCallError, MemberClient};
 
-use crate::etcd::clients::CreateEtcdClientError;
+use crate::pki::etcd_clients::CreateEtcdClientError;
 
 /// Free space that a snapshot must leave on the disk.
 #[derive(Debug, Clone, Copy)]

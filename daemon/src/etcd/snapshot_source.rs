@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
-use muster_init::units::etcd::client::{AlarmKind, MemberClient, RaisedEtcdAlarm};
 use muster_state::ClusterState;
 use muster_types::NodeId;
 use muster_types::etcd::EtcdMemberId;
+use muster_units::units::etcd::client::{AlarmKind, MemberClient, RaisedEtcdAlarm};
 use tonic::Status;
 
 use super::member_status::own_status;

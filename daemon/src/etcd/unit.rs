@@ -5,32 +5,32 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use muster_init::units::ProgramVersion;
-use muster_init::units::etcd::client::snapshot::SnapshotDigest;
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::restore::install_staged;
-use muster_init::units::etcd::{
-    CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
-    InitialCluster, InstalledEtcdProgram, NAME, TrustedAuthorities,
-};
 use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
 use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdPeer, InitialClusterState};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, VersionText};
+use muster_units::units::ProgramVersion;
+use muster_units::units::etcd::client::snapshot::SnapshotDigest;
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::restore::install_staged;
+use muster_units::units::etcd::{
+    CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
+    InitialCluster, InstalledEtcdProgram, NAME, TrustedAuthorities,
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::agreed;
-use crate::etcd::clients as etcd_clients;
 use crate::etcd::live_restore::files::RestoreFiles;
 use crate::etcd::restore::EtcdRestoreSource;
-use crate::health::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
-use crate::machine::unit_orders::{UnitOrder, UnitOrderWatcher};
 use crate::pki::certificate::ips;
+use crate::pki::etcd_clients;
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
 use crate::raft::RaftGroup;
+use crate::status::unit_orders::{UnitOrder, UnitOrderWatcher};
+use crate::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
 use muster_state::etcd::{EtcdAssignment, EtcdMemberPhase};
 use muster_state::{ClusterState, EtcdReport, Member};
 use muster_types::error::chain;

@@ -1,15 +1,14 @@
 //! The rule of the condition that no stored document has a blank, which new input could not have. Pure.
 
-use muster_config::ClusterConfig;
 use muster_types::text::sanitize;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
+use crate::config::agreed;
 
 pub(super) fn stored(inputs: &HealthInputs) -> RuleOutcome {
-    let current = inputs.state.current_revision();
-    let config = current.and_then(|current| ClusterConfig::parse(&current.files).ok());
-    let of_cluster = config.map(|config| config.blanks()).unwrap_or_default();
+    let of_cluster =
+        agreed::of_state(inputs.state).map(|config| config.blanks()).unwrap_or_default();
     let of_nodes = inputs.answering().filter_map(|node| {
         let blanks = node.config.as_ref()?.node_file_blanks.join(", ");
         let text = format!("{}: node.yaml has no value in line {}", node.name, sanitize(&blanks));

@@ -33,7 +33,7 @@ pub(super) fn unreachable(inputs: &HealthInputs) -> Vec<Finding> {
     }
     let nodes = inputs.nodes.iter().filter(|node| !node.unreachable.is_empty());
     let (late, silent): (Vec<_>, Vec<_>) = nodes.partition(|node| node.unreachable == NOT_ASKED);
-    // First, so that it is never cut off: `health --wait` looks for it.
+    // First, so that it is never cut off.
     let late =
         (!late.is_empty()).then(|| format!("{}: {NOT_ASKED}", counted(late.len(), "member")));
     let silent = silent.iter().map(|node| Finding::on(&node.name, node.unreachable.clone()));

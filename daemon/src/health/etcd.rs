@@ -1,10 +1,10 @@
 //! The rules that read the answers of etcd's members. Pure.
 
-use muster_init::units::etcd::EtcdTuning;
-use muster_init::units::version_rules::etcd_warning;
 use muster_messages::operator as wire;
 use muster_messages::operator::unit::Phase;
 use muster_state::etcd::EtcdMemberPhase;
+use muster_units::units::etcd::EtcdTuning;
+use muster_units::units::version_rules::etcd_warning;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;

@@ -4,9 +4,9 @@ use muster_gossip::{LivenessState, LivenessView};
 use muster_state::ClusterState;
 
 use super::inputs::HealthInputs;
-use super::status::StatusReader;
 use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
+use crate::status::StatusReader;
 
 /// Returns the inputs of [`InputCost::Local`](super::inputs::InputCost::Local).
 pub(crate) fn gather<'a>(

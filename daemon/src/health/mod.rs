@@ -1,4 +1,4 @@
-//! The status of this node, and the rules that judge the health of the cluster.
+//! The status of this node as a message, and the rules that judge the health of the cluster.
 
 mod blanks;
 pub(crate) mod blocked_ports;
@@ -14,7 +14,6 @@ pub(crate) mod port_probes;
 mod rollouts;
 pub(crate) mod running_releases;
 mod secrets;
-pub mod status;
 mod time_sources;
 mod traffic;
 pub(crate) mod warnings;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use muster_init::units::ProgramVersion;
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_state::feature_level::POD_CONFINEMENT;
 use muster_types::kubernetes::KUBELET;
 use muster_types::text::{sanitize, short_list};
+use muster_units::units::ProgramVersion;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;

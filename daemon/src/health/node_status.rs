@@ -1,13 +1,12 @@
 //! This node's status as a message: readiness, units, certificates. Operators read it through a
 //! control-plane node; greetings include what the node waits for. Owns no status: see
-//! [`crate::health::status`].
+//! [`crate::status`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_config::{ConfigProblem, HostConfig, NodeConfig};
-use muster_init::units::{UnitName, UnitPhase, UnitStatus};
+use muster_config::ConfigProblem;
 use muster_kubernetes::policy::PolicyStatus;
 use muster_messages::operator as wire;
 use muster_os::paths::is_muster_os;
@@ -18,222 +17,162 @@ use muster_pki::inspect::describe;
 use muster_pki::leaf::{ETCD_RENEWAL_AGE, LeafCertificate};
 use muster_release::Digest;
 use muster_state::view::authority_kind;
-use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::kubernetes::KUBELET;
-use muster_types::{ClusterId, NodeId, NodeName, Role, UnixMillis};
-use tokio::sync::watch;
+use muster_types::{ClusterId, NodeId, UnixMillis};
+use muster_units::units::{UnitName, UnitPhase, UnitStatus};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::port_probes::PortProber;
 use super::traffic;
-use crate::health::status::readiness::{RaftReadiness, ReadinessInputs, unit_reason, waiting_for};
-use crate::health::status::{
-    ConfigStatus, NodeLifecycleStage, NodeStatus, OtherClusterContact, PublishedUnit,
-    ReleaseStatus, SnapshotStatus, StatusReader, UnitCertificate,
-};
-use crate::membership::instances::CallerInstances;
+use crate::config::agreed;
 use crate::process::service_status::{self, ServiceStatus};
 use crate::process::tick::next_tick;
 use crate::process::version::VERSION;
 use crate::process::{clock, clock_control};
+use crate::status::readiness::{unit_reason, waiting_for};
+use crate::status::{
+    ConfigStatus, LocalNode, NodeLifecycleStage, NodeStatus, OtherClusterContact, PublishedUnit,
+    ReleaseStatus, SnapshotStatus, UnitCertificate,
+};
 
 /// Interval at which the status of the systemd service is compared. People read it.
 const SERVICE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Provides this node's status.
-#[derive(Debug)]
-pub struct NodeStatusProvider {
-    /// This node's name.
-    pub name: NodeName,
-    /// This node's role.
-    pub role: Role,
-    /// Status that the node's tasks write.
-    pub status: StatusReader,
-    /// Current credentials and directory.
-    pub trust: watch::Receiver<Arc<ClusterTrust>>,
-    /// QUIC endpoint, for probes of other nodes.
-    pub endpoint: Endpoint,
-    /// Instances of members that called this node.
-    pub instances: CallerInstances,
-    /// The machine's settings in the `node.yaml` that this node has started with.
-    pub own_host: HostConfig,
-    /// The blanks in that file.
-    pub blanks: Vec<ConfigProblem>,
+/// Returns the reply to `NodeStatus`. Probes the others' ports if the request asks for it.
+pub async fn answer(own: &LocalNode, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
+    let mut reply = reply(own);
+    if request.probe_ports {
+        let (ports, paths) =
+            (port_prober(own), own.status.get(|node| node.kubernetes.paths.clone()));
+        (reply.port_probes, reply.traffic_probes) =
+            tokio::join!(ports.probe_all(), Box::pin(traffic::probe(paths)));
+    }
+    reply
 }
 
-impl NodeStatusProvider {
-    /// Creates the provider of a node that has started with this configuration.
-    pub fn new(
-        config: &NodeConfig,
-        status: StatusReader,
-        trust: watch::Receiver<Arc<ClusterTrust>>,
-        endpoint: Endpoint,
-    ) -> Self {
-        Self {
-            name: config.name.clone(),
-            role: config.role,
-            status,
-            trust,
-            endpoint,
-            instances: CallerInstances::default(),
-            own_host: config.host.clone(),
-            blanks: config.blanks.clone(),
-        }
+/// Keeps the status of the systemd service current, until `stop`.
+pub(crate) async fn tell_systemd(own: Arc<LocalNode>, stop: CancellationToken) {
+    if !service_status::is_wanted() {
+        return stop.cancelled().await;
     }
-
-    /// Returns the reply to `NodeStatus`. Probes the others' ports if the request asks for it.
-    pub async fn answer(&self, request: wire::NodeStatusRequest) -> wire::NodeStatusReply {
-        let mut reply = self.reply();
-        if request.probe_ports {
-            let (ports, paths) =
-                (self.port_prober(), self.status.get(|node| node.kubernetes.paths.clone()));
-            (reply.port_probes, reply.traffic_probes) =
-                tokio::join!(ports.probe_all(), Box::pin(traffic::probe(paths)));
-        }
-        reply
-    }
-
-    /// Returns the one thing that this node waits for; `None` if it is ready.
-    pub fn waiting_for(&self) -> Option<String> {
-        waiting_for(&self.readiness_inputs())
-    }
-
-    /// Keeps the status of the systemd service current, until `stop`.
-    pub(crate) async fn tell_systemd(self: Arc<Self>, stop: CancellationToken) {
-        if !service_status::is_wanted() {
-            return stop.cancelled().await;
-        }
-        let mut told = None;
-        while !stop.is_cancelled() {
-            let is_member = self.status.get(|node| node.stage == NodeLifecycleStage::Member);
-            let status = match self.waiting_for() {
-                None => ServiceStatus::Ready,
-                Some(condition) if is_member => ServiceStatus::Joined(condition),
-                Some(condition) if self.status.get(|node| node.is_rejected) => {
-                    ServiceStatus::Rejected(condition)
-                }
-                Some(condition) => ServiceStatus::Outside(condition),
-            };
-            if told.as_ref() != Some(&status) && status.publish() {
-                told = Some(status);
+    let mut told = None;
+    while !stop.is_cancelled() {
+        let is_member = own.status.get(|node| node.stage == NodeLifecycleStage::Member);
+        let status = match own.waiting_for() {
+            None => ServiceStatus::Ready,
+            Some(condition) if is_member => ServiceStatus::Joined(condition),
+            Some(condition) if own.status.get(|node| node.is_rejected) => {
+                ServiceStatus::Rejected(condition)
             }
-            if is_muster_os() {
-                let units: Vec<_> =
-                    self.status.get(|node| node.units.iter().map(unit_report).collect());
-                UnitReport::store_all(&units);
-            }
-            stop.run_until_cancelled(next_tick(SERVICE_STATUS_INTERVAL)).await;
-        }
-    }
-
-    fn port_prober(&self) -> PortProber {
-        PortProber {
-            me: self.name.clone(),
-            endpoint: self.endpoint.clone(),
-            trust: Arc::clone(&self.trust.borrow()),
-            state: self.status.group().map(|group| group.state()),
-        }
-    }
-
-    fn readiness_inputs(&self) -> ReadinessInputs {
-        let node = self.status.get(NodeStatus::clone);
-        let raft = node.group.as_ref().map(RaftReadiness::of);
-        let has_certificate = self.trust.borrow().credentials.is_some();
-        ReadinessInputs { role: self.role, node, has_certificate, raft }
-    }
-
-    /// Returns the status as it is in memory. Makes no call.
-    pub(crate) fn reply(&self) -> wire::NodeStatusReply {
-        let (inputs, now) = (self.readiness_inputs(), Instant::now().into_std());
-        let waiting_for = waiting_for(&inputs);
-        let other_clusters = inputs.node.other_clusters.recent(now);
-        let other_clusters = other_clusters.map(|(id, last)| other_cluster(*id, last)).collect();
-        let copied = self.instances.copied(now).into_iter().map(copied_identity).collect();
-        let NodeStatus {
-            units,
-            operator_leaf,
-            mut config,
-            releases,
-            kubernetes,
-            group,
-            snapshots,
-            etcd_rejection,
-            telemetry,
-            ..
-        } = inputs.node;
-        config.problems.extend(kubernetes.floating_problems());
-        config.problems.extend(kubernetes.manifests);
-        let has_old_logins =
-            kubernetes.started_logins.is_some_and(|old| old != config.registry_logins);
-        let has_old_network =
-            kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
-        let is_outdated = |(unit, flags): &(UnitName, _)| {
-            let documents = kubernetes.started_documents.get(unit);
-            !config.digest.is_empty()
-                && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
-                    || has_old_network && unit.as_str() == KUBELET
-                    || documents.is_some_and(|own| *own != config.documents.of_unit(unit.as_str()))
-                    || has_old_logins && unit.as_str() == muster_types::kubernetes::CONTAINERD)
+            Some(condition) => ServiceStatus::Outside(condition),
         };
-        let outdated = kubernetes
-            .started_flags
-            .into_iter()
-            .filter(is_outdated)
-            .map(|(unit, _)| unit.to_string())
-            .collect();
-        let commit = group.as_ref().and_then(crate::raft::RaftGroup::disk_latency);
-        wire::NodeStatusReply {
-            disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
-            applied_index: group.map_or(0, |group| group.state().index().0),
-            resources: None,
-            architecture: std::env::consts::ARCH.to_owned(),
-            boot: None,
-            os: None,
-            machine_warnings: Vec::new(),
-            secret_files: std::mem::take(&mut config.secret_files),
-            name: self.name.to_string(),
-            ready: waiting_for.is_none(),
-            waiting_for: waiting_for.unwrap_or_default(),
-            unreachable: String::new(),
-            version: VERSION.to_owned(),
-            units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
-            clock_ms: clock::now_millis().as_millis(),
-            clock_offset_ms: 0,
-            time_source: clock_control::source().into(),
-            leaves: self.leaves(operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
-            other_clusters,
-            port_probes: Vec::new(),
-            traffic_probes: None,
-            copied_identities: copied,
-            config: Some(config_message(self.name.to_string(), config, outdated, &self.blanks)),
-            releases: releases.into_iter().map(release_message).collect(),
-            snapshots: snapshots.map(snapshots_message),
-            etcd_rejection: etcd_rejection.unwrap_or_default(),
-            network_policy: kubernetes.network_policy.map(policy_message),
-            lacks_pod_security: kubernetes.lacks_pod_security && self.status.confines_pods(),
-            log_destinations: telemetry.log_destination_messages(),
-            metrics_listener: telemetry.metrics_listener,
+        if told.as_ref() != Some(&status) && status.publish() {
+            told = Some(status);
         }
+        if is_muster_os() {
+            let units: Vec<_> = own.status.get(|node| node.units.iter().map(unit_report).collect());
+            UnitReport::store_all(&units);
+        }
+        stop.run_until_cancelled(next_tick(SERVICE_STATUS_INTERVAL)).await;
     }
+}
 
-    fn leaves(
-        &self,
-        operator_api: Option<CertificateDer<'static>>,
-        of_units: impl Iterator<Item = UnitCertificate>,
-    ) -> Vec<wire::Leaf> {
-        let credentials = self.trust.borrow().credentials.clone();
-        let node = credentials.and_then(|credentials| credentials.chain().first().cloned());
-        let own = [("node", node), ("operator-api", operator_api)].into_iter();
-        let own = own.filter_map(|(name, certificate)| {
-            Some(UnitCertificate {
-                name,
-                authority: AuthorityKind::Machine,
-                certificate: certificate?,
-            })
-        });
-        own.chain(of_units).filter_map(leaf_message).collect()
+fn port_prober(own: &LocalNode) -> PortProber {
+    PortProber {
+        me: own.name.clone(),
+        endpoint: own.endpoint.clone(),
+        trust: Arc::clone(&own.trust.borrow()),
+        state: own.status.group().map(|group| group.state()),
     }
+}
+
+/// Returns the status as it is in memory. Makes no call.
+pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
+    let (inputs, now) = (own.readiness_inputs(), Instant::now().into_std());
+    let waiting_for = waiting_for(&inputs);
+    let other_clusters = inputs.node.other_clusters.recent(now);
+    let other_clusters = other_clusters.map(|(id, last)| other_cluster(*id, last)).collect();
+    let copied = own.instances.copied(now).into_iter().map(copied_identity).collect();
+    let NodeStatus {
+        units,
+        operator_leaf,
+        mut config,
+        releases,
+        kubernetes,
+        group,
+        snapshots,
+        etcd_rejection,
+        telemetry,
+        ..
+    } = inputs.node;
+    config.problems.extend(kubernetes.floating_problems());
+    config.problems.extend(kubernetes.manifests);
+    let has_old_logins = kubernetes.started_logins.is_some_and(|old| old != config.registry_logins);
+    let has_old_network =
+        kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
+    let is_outdated = |(unit, flags): &(UnitName, _)| {
+        let documents = kubernetes.started_documents.get(unit);
+        !config.digest.is_empty()
+            && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
+                || has_old_network && unit.as_str() == KUBELET
+                || documents
+                    .is_some_and(|started| *started != config.documents.of_unit(unit.as_str()))
+                || has_old_logins && unit.as_str() == muster_types::kubernetes::CONTAINERD)
+    };
+    let outdated = kubernetes
+        .started_flags
+        .into_iter()
+        .filter(is_outdated)
+        .map(|(unit, _)| unit.to_string())
+        .collect();
+    let commit = group.as_ref().and_then(crate::raft::RaftGroup::disk_latency);
+    wire::NodeStatusReply {
+        disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+        applied_index: group.map_or(0, |group| group.state().index().0),
+        resources: None,
+        architecture: std::env::consts::ARCH.to_owned(),
+        boot: None,
+        os: None,
+        machine_warnings: Vec::new(),
+        secret_files: std::mem::take(&mut config.secret_files),
+        name: own.name.to_string(),
+        ready: waiting_for.is_none(),
+        waiting_for: waiting_for.unwrap_or_default(),
+        unreachable: String::new(),
+        version: VERSION.to_owned(),
+        units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
+        clock_ms: clock::now_millis().as_millis(),
+        clock_offset_ms: 0,
+        time_source: clock_control::source().into(),
+        leaves: leaves(own, operator_leaf, units.into_values().flat_map(|unit| unit.leaves)),
+        other_clusters,
+        port_probes: Vec::new(),
+        traffic_probes: None,
+        copied_identities: copied,
+        config: Some(config_message(own.name.to_string(), config, outdated, &own.blanks)),
+        releases: releases.into_iter().map(release_message).collect(),
+        snapshots: snapshots.map(snapshots_message),
+        etcd_rejection: etcd_rejection.unwrap_or_default(),
+        network_policy: kubernetes.network_policy.map(policy_message),
+        lacks_pod_security: kubernetes.lacks_pod_security && own.status.confines_pods(),
+        log_destinations: telemetry.log_destination_messages(),
+        metrics_listener: telemetry.metrics_listener,
+    }
+}
+
+fn leaves(
+    own: &LocalNode,
+    operator_api: Option<CertificateDer<'static>>,
+    of_units: impl Iterator<Item = UnitCertificate>,
+) -> Vec<wire::Leaf> {
+    let credentials = own.trust.borrow().credentials.clone();
+    let node = credentials.and_then(|credentials| credentials.chain().first().cloned());
+    let of_node = [("node", node), ("operator-api", operator_api)].into_iter();
+    let of_node = of_node.filter_map(|(name, certificate)| {
+        Some(UnitCertificate { name, authority: AuthorityKind::Machine, certificate: certificate? })
+    });
+    of_node.chain(of_units).filter_map(leaf_message).collect()
 }
 
 fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedIdentity {
@@ -271,7 +210,7 @@ fn config_message(
     mut outdated_units: Vec<String>,
     blanks: &[ConfigProblem],
 ) -> wire::NodeConfigStatus {
-    status.problems.append(&mut status.ineffective);
+    status.problems.append(&mut status.refused);
     for unit in &outdated_units {
         status.problems.insert(
             unit.clone(),
@@ -284,7 +223,6 @@ fn config_message(
         outdated_units.push(muster_config::MACHINE.to_owned());
     }
     let blanks = blanks.iter().take(super::warnings::MAX_FINDINGS);
-    let problem = |(path, message)| wire::ConfigProblem { path, message };
     let drift =
         |(path, time): (_, UnixMillis)| wire::ConfigDrift { path, time_ms: time.as_millis() };
     wire::NodeConfigStatus {
@@ -292,7 +230,7 @@ fn config_message(
         version: status.version.0,
         digest: status.digest,
         outdated_units,
-        problems: status.problems.into_iter().map(problem).collect(),
+        problems: agreed::problem_messages(status.problems, status.ineffective),
         drift: status.drift.into_iter().map(drift).collect(),
         unreachable: String::new(),
         node_file_blanks: blanks.map(|blank| format!("{}: {}", blank.line, blank.path)).collect(),
@@ -376,12 +314,17 @@ fn leaf_message(unit_leaf: UnitCertificate) -> Option<wire::Leaf> {
 
 #[cfg(test)]
 mod tests {
-    use muster_init::supervisor::ProcessExit;
     use muster_pki::identity::IdentityKey;
     use muster_transport::endpoint::EndpointOptions;
+    use muster_units::supervisor::ProcessExit;
+
+    use muster_transport::endpoint::Endpoint;
+    use muster_types::Role;
+    use tokio::sync::watch;
 
     use super::*;
-    use crate::health::status::StatusWriter;
+    use crate::machine::node_paths::NodePaths;
+    use crate::status::StatusWriter;
 
     #[tokio::test]
     async fn a_registered_unit_is_listed_without_another_line() {
@@ -393,19 +336,11 @@ mod tests {
             trust: trust.clone(),
         })
         .unwrap();
-        let provider = NodeStatusProvider {
-            name: "worker-1".parse().unwrap(),
-            role: Role::Worker,
-            status: status.reader(),
-            trust,
-            endpoint,
-            instances: CallerInstances::default(),
-            own_host: HostConfig::default(),
-            blanks: Vec::new(),
-        };
-        assert_eq!(provider.reply().units, []);
+        let (name, paths) = ("worker-1".parse().unwrap(), NodePaths::default());
+        let node = LocalNode::new(name, Role::Worker, paths, endpoint, trust, status.reader());
+        assert_eq!(reply(&node).units, []);
         let _kubelet = status.register_unit(UnitName::new("kubelet"));
-        let units = provider.reply().units;
+        let units = reply(&node).units;
         let listed: Vec<_> =
             units.iter().map(|unit| (unit.name.as_str(), unit.phase().word())).collect();
         assert_eq!(listed, [("kubelet", "stopped".to_owned())]);

@@ -10,16 +10,17 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use muster_init::units::etcd::client::EtcdTls;
 use muster_messages::operator::PortProbe;
 use muster_state::ClusterState;
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, Endpoint};
 use muster_transport::mtu_hole;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeId, NodeName};
+use muster_units::units::etcd::client::EtcdTls;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::etcd::clients::{self as etcd_clients, EtcdClients};
+use crate::pki::etcd_clients;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 
 /// Time limit for one port: a lost first packet is repeated after a second. An operator's node waits

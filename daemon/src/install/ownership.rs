@@ -7,8 +7,9 @@ use muster_config::{ConfigDocument, NodeConfig};
 
 use super::sysctls::SYSCTL_FILE;
 use super::units::{HEADER, KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
-use crate::process::args::{Args, DEFAULT_CONFIG};
+use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::process::fatal::FatalError;
+use crate::startup::args::Args;
 use crate::startup::prepare::{self, CheckedStartup, load_membership};
 
 /// Has the path of the installed node's state directory. It stays as long as the data.
@@ -74,7 +75,8 @@ pub(super) fn check_cluster(args: &Args, checked: &CheckedStartup) -> Result<boo
 
 /// A member may get a new token, but `musterctl init` also makes a new operator.
 fn shares_an_operator(installed: &Path, new: &NodeConfig) -> bool {
-    let text = fs::read_to_string(installed).unwrap_or_default();
+    let text =
+        muster_config::decode_text(&fs::read(installed).unwrap_or_default()).unwrap_or_default();
     let old = ConfigDocument::parse_without_token(&text).and_then(|old| old.effective(&new.name));
     let is_in_new = |key| new.cluster.operators.iter().any(|one| one.key == key);
     old.is_ok_and(|old| old.cluster.operators.into_iter().any(|one| is_in_new(one.key)))

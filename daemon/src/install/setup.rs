@@ -16,10 +16,11 @@ use super::sysctls::{NodeSysctls, SYSCTL_FILE};
 use super::systemd::{InstallLock, SERVICE, ServiceState, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE, UnitSettings};
 use crate::config::worker_file::{SOURCE_FILE, scrub_copy, without_secrets};
-use crate::process::args::{Args, DEFAULT_CONFIG, InstallOptions};
+use crate::machine::node_paths::DEFAULT_CONFIG;
+use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
+use crate::startup::args::{Args, InstallOptions};
 use crate::startup::prepare::{self, CheckedStartup, ConfigFile, StartupBlocker};
-use crate::startup::state_dir::StateDir;
 
 /// Least room for the state of a new node, in MiB. etcd alone allocates 122 for its log.
 const MIN_FREE_MIB: u64 = 256;
@@ -84,7 +85,7 @@ pub fn install(
         sysctls.apply().iter().for_each(|warning| say(warning));
     }
 
-    start(config, options, (is_running, is_member), &lock, say)?;
+    start(config, options, is_running, is_member, &lock, say)?;
     drop(lock);
     let followed = progress::follow(options.wait, say);
     if let Some(path) = &source {
@@ -106,7 +107,8 @@ pub fn install(
 fn start(
     config: &NodeConfig,
     options: &InstallOptions,
-    (is_running, is_member): (bool, bool),
+    is_running: bool,
+    is_member: bool,
     lock: &InstallLock,
     say: &dyn Fn(&str),
 ) -> Result<(), FatalError> {

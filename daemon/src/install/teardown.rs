@@ -12,11 +12,12 @@ use super::staging::{at, ignore_missing};
 use super::systemd::{InstallLock, SERVICE, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
 use crate::config::worker_file::SOURCE_FILE;
-use crate::membership::file::NodeMembership;
+use crate::machine::membership_file::NodeMembership;
+use crate::machine::node_paths::DEFAULT_CONFIG;
+use crate::machine::state_dir::StateDir;
 use crate::membership::node_reset;
-use crate::process::args::{Args, DEFAULT_CONFIG};
 use crate::process::fatal::FatalError;
-use crate::startup::state_dir::StateDir;
+use crate::startup::args::Args;
 
 /// kubelet's parent of all containers.
 const PODS_SLICE: &str = "kubepods.slice";

@@ -6,8 +6,9 @@ use std::path::Path;
 use muster_config::DEFAULT_STATE_DIR;
 
 use super::binaries::NODE_PREFIX;
-use crate::process::args::{Args, DEFAULT_CONFIG, LogFormat};
+use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::process::fatal::FatalError;
+use crate::startup::args::{Args, LogFormat};
 
 /// First line of each generated file. A file without it is the administrator's, and is left alone.
 pub(super) const HEADER: &str =

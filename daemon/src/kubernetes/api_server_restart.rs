@@ -7,18 +7,18 @@
 
 use std::time::{Duration, SystemTime};
 
-use muster_init::units::etcd;
 use muster_kubernetes::units::SupervisedUnit;
 use muster_state::ClusterState;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::rollout::SlotClaim;
 use muster_types::UnixMillis;
+use muster_units::units::etcd;
 use tokio::time::sleep;
 use tracing::info;
 
-use crate::health::status::{StatusReader, StatusWriter};
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
+use crate::status::{StatusReader, StatusWriter};
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use muster_init::units::etcd::client::AlarmKind;
+use muster_units::units::etcd::client::AlarmKind;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::etcd::alarms;
-use crate::etcd::clients::EtcdClients;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
 

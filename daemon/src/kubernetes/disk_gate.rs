@@ -2,10 +2,8 @@
 //! its data. The settings controller mounts them.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use muster_messages::node::FetchConfigReply;
 use muster_os::data_disks;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
 use muster_types::{NodeName, Role};
@@ -13,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::config::agreed;
+use crate::config::agreed::ConfigReceiver;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -26,14 +24,14 @@ pub(super) fn holds(unit: &str) -> bool {
 pub(super) fn run(
     unit: &'static str,
     (name, role): (NodeName, Role),
-    config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    config: ConfigReceiver,
     obstacle: watch::Sender<Option<String>>,
 ) -> impl Future<Output = ()> {
     obstacle.send_replace(Some("the check of its disks".to_owned()));
     async move {
         loop {
             // Not only the stored settings: the cluster's may have come with the certificates, a moment ago.
-            let agreed = config.borrow().as_ref().and_then(|now| agreed::of_files(&now.files).ok());
+            let agreed = config.borrow().as_ref().and_then(|now| now.config.clone().ok());
             let disks = agreed.and_then(|agreed| agreed.settings(&name, role).host.disks);
             let awaited = spawn_blocking(move || data_disks::admit_pods(disks)).await;
             let awaited = awaited.unwrap_or_else(|error| Err(error.to_string()));

@@ -9,7 +9,7 @@ use muster_types::dns::DnsSettings;
 use muster_types::text::sanitize;
 use tonic::Status;
 
-use crate::health::status::StatusReader;
+use crate::status::StatusReader;
 
 /// The start of the message of a loop. A setting may have other problems, which refuse nothing.
 const LOOP: &str = "a forwarding loop";

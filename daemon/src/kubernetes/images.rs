@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use muster_init::releases::ReleaseError;
-use muster_init::units::{UnitHealth, UnitName};
 use muster_kubernetes::runtime::{ImageOverwritePolicy, ImageStore};
 use muster_release::{Architecture, Digest, IMAGES};
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::kubernetes::CONTAINERD;
+use muster_units::releases::ReleaseError;
+use muster_units::units::{UnitHealth, UnitName};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::health::status::{NodeStatus, StatusReader};
 use crate::process::tick::next_tick;
 use crate::releases::NodeReleases;
+use crate::status::{NodeStatus, StatusReader};
 
 /// Interval at which new archives are noticed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ impl ImageImporter {
 
     /// Returns the releases of the catalogue that are on this node and have images for it.
     fn releases(&self) -> Vec<Archive> {
-        let complete = self.status.get(|node| crate::health::status::complete(&node.releases));
+        let complete = self.status.get(|node| crate::status::complete(&node.releases));
         let mut stored: Vec<_> =
             complete.iter().filter_map(|one| self.releases.store().get(one)).collect();
         stored.retain(|release| {

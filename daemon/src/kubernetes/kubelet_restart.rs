@@ -11,7 +11,7 @@ use muster_types::text::sanitize;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::machine::calls::NodeCalls;
+use crate::disruption::participant::Participant;
 use crate::process::clock;
 use crate::process::clock_steps::{BackoffStart, POLL_INTERVAL};
 use crate::rollout::slot_request;
@@ -24,7 +24,7 @@ const MAX_INTERVAL: Duration = Duration::from_mins(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs until it is dropped, or the supervisor has ended.
-pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<NodeCalls>) {
+pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<Participant>) {
     let mut interval = INTERVAL;
     let mut last_check = BackoffStart::new(clock::now_millis());
     loop {

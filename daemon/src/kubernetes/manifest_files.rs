@@ -7,10 +7,10 @@ use std::path::Path;
 
 use data_encoding::HEXLOWER;
 use muster_config::{Manifest, ManifestSource, split_manifest};
-use muster_init::releases::ReleaseStore;
 use muster_kubernetes::manifests::Manifests;
 use muster_types::kubernetes::ManifestObject;
 use muster_types::limits::MAX_MANIFEST_FILE;
+use muster_units::releases::ReleaseStore;
 use ring::digest::{SHA256, digest};
 
 const MAX_FILE: u64 = MAX_MANIFEST_FILE as u64;
@@ -49,24 +49,28 @@ pub(crate) fn objects(
             let path = stored.and_then(|stored| stored.objects().ok()).ok_or(
                 "this node has not fetched it yet; if that lasts, repeat `musterctl config upload`",
             )?;
-            split_manifest(&read(&path).map_err(|error| format!("cannot read it: {error}"))?)
+            split(&read(&path).map_err(|error| format!("cannot read it: {error}"))?)
         }
         ManifestSource::File { path, sha256 } => {
-            let text = read(path).map_err(|error| {
+            let bytes = read(path).map_err(|error| {
                 format!("cannot read the file: {error}; copy it to each control-plane node")
             })?;
-            let found = HEXLOWER.encode(digest(&SHA256, text.as_bytes()).as_ref());
+            let found = HEXLOWER.encode(digest(&SHA256, &bytes).as_ref());
             if found != *sha256 {
                 return Err(format!(
                     "the file on this node has the SHA-256 {found}, expected {sha256}"
                 ));
             }
-            split_manifest(&text)
+            split(&bytes)
         }
     }
 }
 
-fn read(path: &Path) -> std::io::Result<String> {
+fn split(file: &[u8]) -> Result<Vec<ManifestObject>, String> {
+    split_manifest(&muster_config::decode_text(file).map_err(|error| error.to_string())?)
+}
+
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     // A pipe would block.
     let found = path.metadata()?;
     if !found.is_file() || found.len() > MAX_FILE {
@@ -74,9 +78,9 @@ fn read(path: &Path) -> std::io::Result<String> {
             "it is no regular file of at most {MAX_FILE} bytes"
         )));
     }
-    let mut text = String::new();
-    File::open(path)?.take(MAX_FILE).read_to_string(&mut text)?;
-    Ok(text)
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_FILE).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]

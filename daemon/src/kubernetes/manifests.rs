@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_init::releases::ReleaseStore;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, Manifests, reconcile};
 use muster_state::ClusterState;
 use muster_types::ConfigVersion;
 use muster_types::error::chain;
+use muster_units::releases::ReleaseStore;
 use tokio::time::sleep;
 use tracing::warn;
 
 use crate::config::agreed;
-use crate::health::status::StatusWriter;
 use crate::kubernetes::manifest_files;
 use crate::raft::RaftGroup;
+use crate::status::StatusWriter;
 
 /// Delay after the first pass with a problem. It grows by half each time, up to the second value.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -11,8 +11,8 @@ use muster_types::error::chain;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::health::status::{BuiltinKubernetesService, StatusWriter};
 use crate::process::tasks::CriticalTasks;
+use crate::status::{BuiltinKubernetesService, StatusWriter};
 
 /// Interval at which the kernel is asked whether any table has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

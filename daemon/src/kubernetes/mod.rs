@@ -34,8 +34,6 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use muster_config::KubernetesConfig;
 use muster_gossip::LivenessView;
-use muster_init::units::ProgramVersion;
-use muster_init::units::UnitName;
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{self, KubernetesApiClient};
@@ -46,11 +44,12 @@ use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceiver};
 use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
 use muster_kubernetes::{last_network, preflight, removal};
-use muster_messages::node::FetchConfigReply;
 use muster_types::error::chain;
 use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
+use muster_units::units::ProgramVersion;
+use muster_units::units::UnitName;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -63,12 +62,14 @@ use self::pod_network::PodNetworkController;
 use self::saved_spec::SavedSpec;
 use self::source::SpecSource;
 use self::unit::UnitController;
-use crate::health::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusWriter};
-use crate::machine::calls::NodeCalls;
-use crate::machine::unit_orders::UnitOrders;
+use crate::config::agreed::ConfigReceiver;
+use crate::disruption::kubernetes::select_programs;
+use crate::disruption::participant::Participant;
 use crate::pki::kubernetes_keys::NodeKeys;
 use crate::process::tasks::CriticalTasks;
-use crate::rollout::disruptions::kubernetes::select_programs;
+use crate::status::LocalNode;
+use crate::status::unit_orders::UnitOrders;
+use crate::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusWriter};
 
 /// Delay before the second attempt to start. It grows by half each time, up to the second value.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -87,9 +88,10 @@ pub struct KubernetesController {
     pub state_dir: PathBuf,
     /// Version of this node's etcd at its start; `None` on a worker.
     pub etcd_version: Option<ProgramVersion>,
-    pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub config: ConfigReceiver,
     pub liveness: watch::Receiver<LivenessView>,
-    pub node_calls: Arc<NodeCalls>,
+    pub node: Arc<LocalNode>,
+    pub participant: Arc<Participant>,
     pub status: StatusWriter,
 }
 
@@ -111,15 +113,9 @@ struct PodServices {
 impl KubernetesController {
     /// Runs until `stop`. Returns when the units have ended. Pods keep running, unless the node was removed.
     pub async fn run(self, stop: CancellationToken) {
-        let node = Arc::clone(&self.node_calls.status);
+        let node = Arc::clone(&self.node);
         let (file, config) = (self.file.clone(), self.config.clone());
-        let mut source = SpecSource::new(
-            self.me,
-            node,
-            file,
-            config,
-            &self.node_calls.disruptions.paths.state_dir,
-        );
+        let mut source = SpecSource::new(self.me, node, file, config, &self.node.paths.state_dir);
         // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
         let (mut supervisors, mut controllers) =
             (CriticalTasks::default(), CriticalTasks::default());
@@ -135,14 +131,13 @@ impl KubernetesController {
         let (specs, keys) = (sender.subscribe(), source.keys.subscribe());
         let shared = Shared { host, specs, keys, balancer, nodes: WatchCache::default() };
         self.record_network(&shared.specs).await;
-        let follow =
-            follow_spec(source, sender, self.status.clone(), self.node_calls.orders.clone());
+        let follow = follow_spec(source, sender, self.status.clone(), self.node.orders.clone());
         controllers.spawn("kubernetes-spec", follow);
         self.start_controllers(&shared, &mut controllers);
         let (Shared { host, specs, nodes, .. }, status) = (&shared, self.status.clone());
         metadata_filter::start(host, specs, status.clone(), &mut controllers).await;
-        let node = Arc::clone(&self.node_calls.status);
-        network_policy::start(host, specs, nodes, (node, status), &mut controllers).await;
+        let node = Arc::clone(&self.node);
+        network_policy::start(host, specs, nodes, node, status, &mut controllers).await;
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
         let runtime = self.start_runtime(&shared.host, &mut controllers);
         self.status.set_kubernetes_specs(shared.specs.clone());
@@ -163,7 +158,7 @@ impl KubernetesController {
 
     async fn clean_up_if_removed(&self, host: &KubernetesHost, spec: &NodeSpec) {
         if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
-            let saved = SavedSpec::in_directory(&self.node_calls.disruptions.paths.state_dir);
+            let saved = SavedSpec::in_directory(&self.node.paths.state_dir);
             if let Ok(Err(error)) = spawn_blocking(move || saved.delete()).await {
                 warn!(error = chain(&error), "cannot delete kubelet's saved certificates");
             }
@@ -218,7 +213,7 @@ impl KubernetesController {
     /// Returns `None` on a node that has not run Kubernetes.
     fn spec_without_keys(&self) -> Option<NodeSpec> {
         let address = self.status.reader().get(|node| node.local_address);
-        let (node, network) = (&self.node_calls.status, last_network::read(&self.state_dir)?);
+        let (node, network) = (&self.node, last_network::read(&self.state_dir)?);
         let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         Some(spec_without_keys(node.name.clone(), node.role, address, network))
     }
@@ -236,8 +231,7 @@ impl KubernetesController {
         let listener = ApiServerBalancer::listen().map_err(|error| error.to_string())?;
         let has_dns = spec.network.has_dns;
         let (sender, specs) = watch::channel(Arc::new(spec));
-        let (balancer, trust) =
-            (ApiServerBalancer::new(&specs), self.node_calls.status.trust.clone());
+        let (balancer, trust) = (ApiServerBalancer::new(&specs), self.node.trust.clone());
         self.status.set_balancer(balancer.clone());
         tasks.spawn("api-endpoint", balancer.clone().serve(listener));
         let follow = network::follow_api_servers(balancer.clone(), trust, self.liveness.clone());
@@ -254,8 +248,8 @@ impl KubernetesController {
         source: &mut SpecSource,
         is_listening: bool,
     ) -> Result<(KubernetesHost, NodeSpec), String> {
-        let (host, role) = (self.inspect_host(), self.node_calls.status.role);
-        select_programs(Arc::clone(&self.node_calls.disruptions.paths), &host).await?;
+        let (host, role) = (self.inspect_host(), self.node.role);
+        select_programs(Arc::clone(&self.node.paths), &host).await?;
         // The machine is checked while the cluster is not ready, too: its administrator learns of everything at once.
         let spec = source.first().await;
         let (network, address) = match &spec {
@@ -302,7 +296,7 @@ impl KubernetesController {
         let importer = ImageImporter {
             images: Arc::clone(&runtime.images),
             binaries: self.file.binaries.clone(),
-            releases: self.node_calls.releases.clone(),
+            releases: self.participant.releases.clone(),
             status: self.status.reader(),
         };
         tasks.spawn("images", importer.run());
@@ -311,7 +305,7 @@ impl KubernetesController {
 
     fn start_controllers(&self, shared: &Shared, tasks: &mut CriticalTasks) {
         let Shared { host, specs, nodes, .. } = shared;
-        let (trust, status) = (&self.node_calls.status.trust, &self.status);
+        let (trust, status) = (&self.node.trust, &self.status);
         // A kubelet may read only its own Node.
         let (client, cache) =
             (KubernetesApiClient::local(specs, KeyFile::ProxyClient), nodes.clone());
@@ -322,15 +316,15 @@ impl KubernetesController {
             nodes: nodes.subscribe(),
             trust: trust.clone(),
             status: status.clone(),
-            orders: self.node_calls.orders.clone(),
+            orders: self.node.orders.clone(),
         };
         tasks.spawn("pod-network", pod_network.run());
         if muster_os::paths::is_muster_os() {
-            tasks.spawn("pod-tokens", token_refresh::run(self.node_calls.orders.clone()));
+            tasks.spawn("pod-tokens", token_refresh::run(self.node.orders.clone()));
         }
         if let Some(group) = status.reader().group() {
             let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
-            let uploads = self.node_calls.releases.store().clone();
+            let uploads = self.participant.releases.store().clone();
             tasks
                 .spawn("manifests", manifests::run(group.clone(), client, uploads, status.clone()));
             tasks.spawn(
@@ -352,20 +346,19 @@ impl KubernetesController {
         controllers: &mut CriticalTasks,
         stop: &CancellationToken,
     ) {
-        let definitions =
-            units::of_node(self.node_calls.status.role, &shared.specs.borrow().network);
+        let definitions = units::of_node(self.node.role, &shared.specs.borrow().network);
         for definition in definitions.filter(|unit| shared.host.runs(unit.name.as_str())) {
             let (unit, supervisor) =
                 SupervisedUnit::new(definition, &shared.host, &shared.specs, &shared.balancer);
             let (name, nodes) = (definition.name, shared.nodes.clone());
-            self.node_calls.add_log(name, unit.log.clone());
+            self.node.add_log(name, unit.log.clone());
             let (sender, obstacle) = watch::channel(None);
             if let Some(group) =
                 self.status.reader().group().filter(|_| name.as_str() == API_SERVER)
             {
                 controllers.spawn("etcd-alarms", corrupt_etcd::run(group.clone(), sender));
                 let floating = FloatingAddressController {
-                    name: self.node_calls.status.name.clone(),
+                    name: self.node.name.clone(),
                     group,
                     host: shared.host.clone(),
                     config: self.config.clone(),
@@ -375,7 +368,7 @@ impl KubernetesController {
                 // A stop waits for its handover.
                 supervisors.spawn("floating-addresses", floating.run(stop.clone()));
             } else if disk_gate::holds(name.as_str()) {
-                let node = (self.node_calls.status.name.clone(), self.node_calls.status.role);
+                let node = (self.node.name.clone(), self.node.role);
                 let gate = disk_gate::run(name.as_str(), node, self.config.clone(), sender);
                 controllers.spawn("disk-gate", gate);
             }
@@ -390,17 +383,17 @@ impl KubernetesController {
                 },
                 balancer: shared.balancer.clone(),
                 keys: shared.keys.clone(),
-                orders: self.node_calls.orders.watch(name),
+                orders: self.node.orders.watch(name),
                 writer: self.status.register_unit(name),
                 status: self.status.clone(),
             };
             supervisors.spawn(name.as_str(), supervisor.run(stop.clone()));
-            let (node_calls, status) = (Arc::clone(&self.node_calls), self.status.clone());
+            let (participant, status) = (Arc::clone(&self.participant), self.status.clone());
             controllers.spawn(name.as_str(), async move {
                 tokio::select! {
                     _ = controller.run(&unit) => {}
                     () = unit.monitor(&nodes) => {}
-                    () = Box::pin(kubelet_restart::run(&unit, &node_calls)), if name.as_str() == KUBELET => {}
+                    () = Box::pin(kubelet_restart::run(&unit, &participant)), if name.as_str() == KUBELET => {}
                     () = Box::pin(api_server_restart::run(&unit, &status)), if name.as_str() == API_SERVER => {}
                 }
             });

@@ -16,7 +16,7 @@ use muster_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::health::status::{BuiltinKubernetesService, StatusWriter};
+use crate::status::{BuiltinKubernetesService, StatusWriter};
 
 /// Interval at which the port of DNS is tried again.
 const BIND_INTERVAL: Duration = Duration::from_secs(2);

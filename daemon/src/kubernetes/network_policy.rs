@@ -9,16 +9,17 @@ use muster_kubernetes::policy::{PolicyEnforcer, PolicyStatus};
 use muster_kubernetes::spec::SpecReceiver;
 
 use super::policy_pods;
-use crate::health::node_status::NodeStatusProvider;
-use crate::health::status::{BuiltinKubernetesService, StatusWriter};
 use crate::process::tasks::CriticalTasks;
+use crate::status::LocalNode;
+use crate::status::{BuiltinKubernetesService, StatusWriter};
 
 /// Returns once kubelet may start: no pod is open then before its policies are known.
 pub(super) async fn start(
     host: &KubernetesHost,
     specs: &SpecReceiver,
     nodes: &WatchCache<KubernetesNode>,
-    (node, status): (Arc<NodeStatusProvider>, StatusWriter),
+    node: Arc<LocalNode>,
+    status: StatusWriter,
     tasks: &mut CriticalTasks,
 ) {
     if !specs.borrow().network.has_bridge {

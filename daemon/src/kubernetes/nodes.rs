@@ -26,9 +26,9 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::config::agreed;
-use crate::health::status::{DrainBlockers, StatusWriter};
 use crate::process::clock;
 use crate::raft::RaftGroup;
+use crate::status::{DrainBlockers, StatusWriter};
 
 /// Interval of a pass without events.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_init::units::{UnitName, UnitPhase};
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::WatchedObjects;
 use muster_kubernetes::host::KubernetesHost;
@@ -17,12 +16,13 @@ use muster_kubernetes::spec::SpecReceiver;
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
 use muster_types::kubernetes::PROXY;
+use muster_units::units::{UnitName, UnitPhase};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
-use crate::health::status::{BuiltinKubernetesService, StatusWriter};
-use crate::machine::unit_orders::UnitOrders;
+use crate::status::unit_orders::UnitOrders;
+use crate::status::{BuiltinKubernetesService, StatusWriter};
 
 /// Interval at which the machine is compared with the plan. With a restart of kube-proxy, a repair must fit into 15 s.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(4);

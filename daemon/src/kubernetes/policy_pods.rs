@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::debug;
 
-use crate::health::node_status::NodeStatusProvider;
+use crate::status::LocalNode;
 
 /// Interval of a message without changes.
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ const MESSAGE_SIZE: usize = 256 << 10;
 
 /// Keeps `pods` current while policies are enforced. Runs until it is dropped.
 pub(super) async fn follow(
-    node: Arc<NodeStatusProvider>,
+    node: Arc<LocalNode>,
     specs: SpecReceiver,
     pods: WatchCache<Pod>,
     health: WatchHealth,
@@ -73,7 +73,7 @@ pub(super) async fn follow(
 }
 
 /// Tries the control-plane nodes in turn. Never returns.
-async fn receive(node: &NodeStatusProvider, pods: &WatchCache<Pod>, health: &WatchHealth) {
+async fn receive(node: &LocalNode, pods: &WatchCache<Pod>, health: &WatchHealth) {
     let mut peers = Vec::new();
     loop {
         if peers.is_empty() {
@@ -92,7 +92,7 @@ async fn receive(node: &NodeStatusProvider, pods: &WatchCache<Pod>, health: &Wat
 
 /// Readers see the first list only when it is complete.
 async fn receive_from(
-    node: &NodeStatusProvider,
+    node: &LocalNode,
     peer: NodeId,
     pods: &WatchCache<Pod>,
     health: &WatchHealth,

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use muster_boot::BootPhase;
-use muster_init::units::UnitName;
 use muster_kubernetes::shutdown;
 use muster_types::error::chain;
 use muster_types::kubernetes::KUBELET;
+use muster_units::units::UnitName;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use crate::machine::calls::NodeCalls;
+use crate::disruption::participant::Participant;
 use crate::process::{clock, systemd};
 
 /// Time limit for kubelet to end.
@@ -20,12 +20,12 @@ const KUBELET_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Call it when `musterd` is about to stop. Does nothing if the machine stays up.
-pub(crate) async fn stop_pods(node_calls: &NodeCalls) {
-    let mut status = node_calls.status.status.clone();
+pub(crate) async fn stop_pods(participant: &Participant) {
+    let mut status = participant.node.status.clone();
     let parts =
         status.get(|node| node.kubernetes.specs.clone().zip(node.kubernetes.runtime.clone()));
     let Some((specs, runtime)) = parts else { return };
-    if !is_going_down(node_calls).await {
+    if !is_going_down(participant).await {
         return;
     }
     info!("the machine goes down; stopping its pods");
@@ -34,7 +34,7 @@ pub(crate) async fn stop_pods(node_calls: &NodeCalls) {
         debug!(error = chain(&error), "cannot ask systemd for more time");
     }
     let kubelet = UnitName::new(KUBELET);
-    node_calls.orders.stop(kubelet);
+    participant.node.orders.stop(kubelet);
     let ended = async {
         while status.get_and_update(|node| {
             node.units.get(&kubelet).is_some_and(|unit| unit.status.pid.is_some())
@@ -47,13 +47,13 @@ pub(crate) async fn stop_pods(node_calls: &NodeCalls) {
     shutdown::stop_pods(&specs, &runtime, clock::now_millis()).await;
 }
 
-async fn is_going_down(node_calls: &NodeCalls) -> bool {
+async fn is_going_down(participant: &Participant) -> bool {
     if std::path::Path::new(muster_os::paths::GOING_DOWN).exists() {
         return true;
     }
     // Muster OS boots its other image only after `musterd` has ended.
     if muster_os::paths::is_muster_os()
-        && let Some(slots) = node_calls.disruptions.upgrades.status().await
+        && let Some(slots) = participant.executor.upgrades.status().await
         && matches!(slots.phase, BootPhase::WaitsForRestart { .. })
     {
         return true;

@@ -11,7 +11,7 @@ use muster_config::{KubernetesConfig, KubernetesSettings};
 use muster_kubernetes::last_network;
 use muster_kubernetes::preflight::{address_problem, secondary_address};
 use muster_kubernetes::spec::{NodeSpec, RevokedClient};
-use muster_messages::node::{FetchConfigReply, JoinKubernetesReply, JoinKubernetesRequest};
+use muster_messages::node::{JoinKubernetesReply, JoinKubernetesRequest};
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
@@ -32,12 +32,13 @@ use tracing::{info, warn};
 use super::revoked;
 use super::saved_spec::SavedSpec;
 use super::secondary_address::SecondaryAddressPreference;
-use crate::config::{agreed, registries};
-use crate::health::node_status::NodeStatusProvider;
+use crate::config::agreed::ConfigReceiver;
+use crate::config::registries;
+use crate::machine::state_dir::StateDir;
 use crate::pki::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
 use crate::process::clock;
 use crate::raft::RaftGroup;
-use crate::startup::state_dir::StateDir;
+use crate::status::LocalNode;
 
 /// Time limit for a control-plane node to answer a worker.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,9 +56,9 @@ type Names = (Vec<(SocketAddr, bool)>, Vec<String>, bool);
 #[derive(Debug)]
 pub(super) struct SpecSource {
     me: NodeId,
-    node: Arc<NodeStatusProvider>,
+    node: Arc<LocalNode>,
     file: KubernetesConfig,
-    config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    config: ConfigReceiver,
     settings: Option<KubernetesSettings>,
     issued_for: Names,
     secondary_address: Option<IpAddr>,
@@ -73,9 +74,9 @@ pub(super) struct SpecSource {
 impl SpecSource {
     pub(super) fn new(
         me: NodeId,
-        node: Arc<NodeStatusProvider>,
+        node: Arc<LocalNode>,
         file: KubernetesConfig,
-        config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+        config: ConfigReceiver,
         node_dir: &Path,
     ) -> Self {
         let state_dir = StateDir::kubernetes_in(node_dir);
@@ -128,7 +129,7 @@ impl SpecSource {
         if let Some(fallback) =
             self.config.borrow().as_ref().and_then(|config| config.fallback.as_ref())
         {
-            let Ok(before) = agreed::of_files(&fallback.files) else { return };
+            let Ok(before) = &fallback.config else { return };
             let before = before.settings(&self.node.name, self.node.role).kubernetes;
             spec.registry_logins = registries::logins(&before);
             (spec.flags, spec.pod_network) = (before.flags, before.pod_network);
@@ -286,7 +287,7 @@ impl SpecSource {
             .borrow_and_update()
             .clone()
             .ok_or("the cluster's configuration is not known yet")?;
-        let config = agreed::of_files(&current.files)?;
+        let config = current.config.clone()?;
         let mut settings = config.settings(&self.node.name, self.node.role);
         settings.kubernetes.cert_sans = config.cert_sans();
         Ok(self.settings.insert(settings.kubernetes).clone())

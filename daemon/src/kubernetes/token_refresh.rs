@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use muster_init::units::UnitName;
 use muster_types::kubernetes::KUBELET;
+use muster_units::units::UnitName;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use crate::machine::unit_orders::UnitOrders;
 use crate::process::clock;
 use crate::process::clock_steps::POLL_INTERVAL;
+use crate::status::unit_orders::UnitOrders;
 
 /// The API server accepts a token this long before its start.
 const LEEWAY: Duration = Duration::from_mins(1);

@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use muster_init::supervisor::SupervisorStopped;
-use muster_init::units::UnitHealth::{Healthy, Waiting};
-use muster_init::units::UnitName;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::units::{StartDependency, SupervisedUnit, UnitDefinition};
 use muster_types::kubernetes::{API_SERVER, KUBELET};
+use muster_units::supervisor::SupervisorStopped;
+use muster_units::units::UnitHealth::{Healthy, Waiting};
+use muster_units::units::UnitName;
 use tokio::sync::watch;
 
-use crate::health::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
-use crate::machine::unit_orders::UnitOrderWatcher;
 use crate::pki::kubernetes_keys::NodeKeys;
 use crate::process::tick::next_tick;
+use crate::status::unit_orders::UnitOrderWatcher;
+use crate::status::{PublishedUnit, StatusWriter, UnitCertificate, UnitStatusWriter};
 
 /// Interval of a check without events, before the unit's start and after it.
 const START_INTERVAL: Duration = Duration::from_millis(100);

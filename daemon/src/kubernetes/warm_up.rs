@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_config::KubernetesConfig;
-use muster_init::units::UnitHealth;
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::host::KubernetesHost;
@@ -18,6 +17,7 @@ use muster_kubernetes::units::SupervisedUnit;
 use muster_kubernetes::{preflight, units};
 use muster_types::kubernetes::CONTAINERD;
 use muster_types::{NodeName, Role};
+use muster_units::units::UnitHealth;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use muster_init::logs::{LogFilter, LogPiece, ProcessLog};
 use muster_types::error::chain;
+use muster_units::logs::{LogFilter, LogPiece, ProcessLog};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::encoding::LineEncoder;
 use super::queue::LineQueue;
-use crate::machine::calls::NodeCalls;
 use crate::process::clock;
 use crate::process::tick::next_tick;
+use crate::status::LocalNode;
 
 /// Interval at which units that have started since are looked for.
 const UNIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,13 +29,13 @@ const RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// Follows every log of this node, until the future is dropped.
 pub(super) async fn all_logs(
-    node_calls: Arc<NodeCalls>,
+    node: Arc<LocalNode>,
     encoder: Arc<LineEncoder>,
     queue: Arc<LineQueue>,
 ) {
     let (mut known, mut tasks) = (BTreeSet::new(), JoinSet::new());
     loop {
-        for (unit, log) in node_calls.unit_logs() {
+        for (unit, log) in node.unit_logs() {
             if known.insert(unit) {
                 let follower = LogFollower {
                     unit,

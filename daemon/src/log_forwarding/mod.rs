@@ -18,14 +18,14 @@ use tokio_util::sync::CancellationToken;
 
 use self::encoding::LineEncoder;
 use self::queue::LineQueue;
-use crate::health::status::{LogDestinationStatus, StatusWriter};
-use crate::machine::calls::NodeCalls;
 use crate::process::tasks::keep_running;
+use crate::status::LocalNode;
+use crate::status::{LogDestinationStatus, StatusWriter};
 
 /// Runs a task for each destination of the configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct LogForwarder {
-    pub(crate) node_calls: Arc<NodeCalls>,
+    pub(crate) node: Arc<LocalNode>,
     pub(crate) status: StatusWriter,
 }
 
@@ -55,14 +55,14 @@ impl LogForwarder {
 
     fn start(&self, to: &LogEndpoint, encoding: &LogEncoding) -> RunningDestination {
         let status = Arc::<LogDestinationStatus>::default();
-        let node = self.node_calls.status.name.to_string();
+        let node = self.node.name.to_string();
         let encoder = Arc::new(LineEncoder { node, encoding: encoding.clone() });
         let queue = Arc::new(LineQueue::new(Arc::clone(&status)));
-        let (to, node_calls) = (to.clone(), Arc::clone(&self.node_calls));
+        let (to, node) = (to.clone(), Arc::clone(&self.node));
         let forward = move || {
             let (to, queue) = (to.clone(), Arc::clone(&queue));
             let follow =
-                follow::all_logs(Arc::clone(&node_calls), Arc::clone(&encoder), Arc::clone(&queue));
+                follow::all_logs(Arc::clone(&node), Arc::clone(&encoder), Arc::clone(&queue));
             async move {
                 tokio::join!(follow, sender::run(&to, &queue));
             }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::health::status::LogDestinationStatus;
+use crate::status::LogDestinationStatus;
 
 /// Bytes of all lines in one queue: some ten thousand lines.
 const MAX_QUEUED_BYTES: usize = 4 << 20;

@@ -1,4 +1,8 @@
-//! Operators' actions on this machine: units, logs, files, images and probes.
+//! The files of this node: its paths, state directory, identity, membership and hooks.
 
-pub mod calls;
-pub mod unit_orders;
+pub mod convert;
+pub mod hooks;
+pub mod identity;
+pub mod membership_file;
+pub mod node_paths;
+pub mod state_dir;

@@ -36,8 +36,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use self::sampler::{AddressQueue, AddressSampler};
-use crate::health::status::StatusWriter;
-use crate::membership::file::{NodeCertificate, NodeMembership};
+use crate::machine::membership_file::{NodeCertificate, NodeMembership};
+use crate::machine::state_dir::StateDir;
 use crate::membership::node_reset;
 use crate::pki::trust_store::TrustStore;
 use crate::process::clock;
@@ -45,7 +45,7 @@ use crate::process::clock_steps::ClockStepDetector;
 use crate::process::fatal::FatalError;
 use crate::process::tick::next_tick;
 use crate::raft::RaftGroup;
-use crate::startup::state_dir::StateDir;
+use crate::status::StatusWriter;
 
 /// Interval at which the need for a check is evaluated.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::choice::Poll;
-use crate::health::status::StatusWriter;
 use crate::process::{clock, clock_control};
+use crate::status::StatusWriter;
 
 /// Longest time by which silent control-plane nodes delay the first start after a boot.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::directory::with_gossip_addresses;
-use crate::health::status::StatusWriter;
-use crate::membership::convert::ReceivedView;
-use crate::membership::file::NodeCertificate;
+use crate::machine::convert::ReceivedView;
+use crate::machine::membership_file::NodeCertificate;
 use crate::pki::trust_store::TrustStore;
 use crate::process::throttle;
+use crate::status::StatusWriter;
 
 /// Time limit for a control-plane node to accept the call.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,5 +1,5 @@
 //! Shows a control-plane node regularly that this start of `musterd` runs. If another machine has a copy of
-//! the state directory, that node notices both: see [`crate::membership::instances`].
+//! the state directory, that node notices both: see [`crate::status::instances`].
 
 use std::sync::Arc;
 use std::time::Duration;

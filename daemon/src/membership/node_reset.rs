@@ -19,9 +19,9 @@ use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs,
 use rustix::io::Errno;
 use tracing::info;
 
+use crate::machine::hooks::HookProgram;
+use crate::machine::state_dir::{OWN_DISKS, RESET, StateDir};
 use crate::process::fatal::FatalError;
-use crate::rollout::hooks::HookProgram;
-use crate::startup::state_dir::{OWN_DISKS, RESET, StateDir};
 
 /// Entries of the state directory that stay: the installed releases, the way to the cluster, the log, and the
 /// machine's settings before Muster.

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use muster_init::facts::{self, RouteSourceAddresses};
 use muster_sources::DiscoverySources;
 use muster_transport::endpoint::ClusterTrust;
+use muster_units::facts::{self, RouteSourceAddresses};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::health::status::StatusWriter;
-use crate::startup::prepare::AddressSelection;
+use crate::membership::address_selection::AddressSelection;
+use crate::status::StatusWriter;
 
 /// Inputs and outputs of the task.
 #[derive(Debug)]

@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::health::status::{self, StatusReader};
 use crate::raft::RaftGroup;
+use crate::status::{self, StatusReader};
 use muster_state::Command;
 use muster_state::command::MemberReport;
 use muster_state::feature_level::SUPPORTED;

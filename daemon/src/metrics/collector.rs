@@ -10,24 +10,26 @@ use tokio::sync::watch;
 
 use super::writer::MetricWriter;
 use super::{control_plane, node};
-use crate::health::node_status::NodeStatusProvider;
-use crate::health::status::NodeStatus;
+use crate::health::node_status;
 use crate::health::{conditions, inputs::InputCost, local_inputs};
+use crate::status::LocalNode;
+use crate::status::NodeStatus;
 
 /// The source of all metrics but those of the operator API.
 #[derive(Debug)]
 pub(super) struct NodeCollector {
-    pub(super) provider: Arc<NodeStatusProvider>,
+    pub(super) own: Arc<LocalNode>,
     pub(super) liveness: watch::Receiver<LivenessView>,
 }
 
 impl Collector for NodeCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut MetricWriter(encoder);
-        let (reply, status) = (self.provider.reply(), self.provider.status.get(NodeStatus::clone));
+        let (reply, status) =
+            (node_status::reply(&self.own), self.own.status.get(NodeStatus::clone));
         let liveness = Arc::clone(&self.liveness.borrow());
-        let trust = Arc::clone(&self.provider.trust.borrow());
-        node::identity(out, &reply, self.provider.role)?;
+        let trust = Arc::clone(&self.own.trust.borrow());
+        node::identity(out, &reply, self.own.role)?;
         node::members(out, &trust, &liveness)?;
         node::units(out, &reply.units)?;
         node::certificates(out, &reply.leaves)?;
@@ -37,7 +39,7 @@ impl Collector for NodeCollector {
         node::balancer(out, &status.kubernetes)?;
         let Some(group) = &status.group else { return Ok(()) };
         let state = group.state();
-        let inputs = local_inputs::gather(&state, group, &liveness, &self.provider.status);
+        let inputs = local_inputs::gather(&state, group, &liveness, &self.own.status);
         control_plane::conditions(out, &conditions::evaluate(&inputs, InputCost::Local))?;
         control_plane::down_members(out, &inputs)?;
         control_plane::raft(out, group)?;

@@ -10,14 +10,14 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1::handshake;
 use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
-use muster_init::units::etcd;
 use muster_kubernetes::units::{UNITS_WITH_LOCAL_METRICS, read_metrics};
 use muster_types::ETCD_CLIENT_PORT;
+use muster_units::units::etcd;
 use tokio::task::JoinSet;
 
-use crate::etcd::clients::EtcdClients;
-use crate::health::status::StatusReader;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
+use crate::status::StatusReader;
 
 /// Largest reply of etcd, in bytes. It has about 200 KiB.
 const MAX_ETCD_REPLY: usize = 8 << 20;

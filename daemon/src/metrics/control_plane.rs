@@ -9,8 +9,8 @@ use muster_types::UnixMillis;
 
 use super::writer::MetricWriter;
 use crate::health::inputs::HealthInputs;
-use crate::health::status::NodeStatus;
 use crate::raft::RaftGroup;
+use crate::status::NodeStatus;
 
 /// Members that are named as down. It bounds the series in a large outage, which `muster_members` counts in full.
 const MAX_NAMED_MEMBERS: usize = 100;

@@ -11,7 +11,7 @@ use muster_transport::endpoint::ClusterTrust;
 use muster_types::Role;
 
 use super::writer::MetricWriter;
-use crate::health::status::{KubernetesStatus, NodeStatus, TelemetryStatus};
+use crate::status::{KubernetesStatus, NodeStatus, TelemetryStatus};
 
 pub(super) fn identity(
     out: &mut MetricWriter<'_>,

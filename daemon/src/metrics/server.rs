@@ -27,10 +27,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
+use super::api_calls::ApiCallMetrics;
 use super::collector::NodeCollector;
 use super::components::ComponentMetrics;
-use crate::health::status::{NodeStatus, StatusWriter};
-use crate::machine::calls::NodeCalls;
+use crate::status::LocalNode;
+use crate::status::{NodeStatus, StatusWriter};
 
 /// Interval at which a port in use is tried again.
 const BIND_INTERVAL: Duration = Duration::from_secs(2);
@@ -63,16 +64,14 @@ pub(crate) struct MetricsServer {
 
 impl MetricsServer {
     pub(crate) fn new(
-        node_calls: &NodeCalls,
+        node: &Arc<LocalNode>,
+        api_calls: &ApiCallMetrics,
         liveness: watch::Receiver<LivenessView>,
         status: StatusWriter,
     ) -> Self {
         let mut registry = Registry::default();
-        node_calls.api_calls.register(&mut registry);
-        registry.register_collector(Box::new(NodeCollector {
-            provider: Arc::clone(&node_calls.status),
-            liveness,
-        }));
+        api_calls.register(&mut registry);
+        registry.register_collector(Box::new(NodeCollector { own: Arc::clone(node), liveness }));
         Self { registry, components: ComponentMetrics::new(status.reader()), status }
     }
 

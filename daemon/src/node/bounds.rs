@@ -28,9 +28,9 @@ use muster_types::limits::{
 use muster_types::{ClusterId, OperatorRole, Role};
 use prost::Message as _;
 
-use crate::membership::convert;
+use crate::machine::convert;
+use crate::machine::membership_file::NodeMembership;
 use crate::membership::directory::with_gossip_addresses;
-use crate::membership::file::NodeMembership;
 
 /// Checks a config with so many founders, operators and addresses of a node.
 fn config(founders: usize, operators: usize, addresses: usize) -> Result<(), String> {

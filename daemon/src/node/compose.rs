@@ -10,12 +10,13 @@ use std::time::Duration;
 use muster_formation::FormationError;
 use muster_formation::birth::failpoint::FailPointHook;
 use muster_formation::planner::JoinOnlyReason;
-use muster_init::logs::ProcessLog;
 use muster_services::node::node_server::NodeServer;
 use muster_sources::{self, DiscoverySources, mdns};
 use muster_transport::endpoint::{Endpoint, EndpointOptions, service};
 use muster_transport::hello::{self, HelloHandler};
 use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
+use muster_units::logs::ProcessLog;
+use muster_units::units::UnitName;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -23,24 +24,24 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info};
 
 use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, rejection_queue};
+use crate::api::local::NodeCalls;
 use crate::api::node::NodeService;
-use crate::health::node_status::NodeStatusProvider;
-use crate::health::status::{StatusReader, StatusWriter};
+use crate::disruption::participant::Participant;
+use crate::health::node_status;
 use crate::kubernetes::shutdown;
-use crate::machine::calls::NodeCalls;
+use crate::machine::state_dir::StateDir;
 use crate::membership::node_reset;
 use crate::membership::own_addresses::AddressWatcher;
+use crate::metrics::api_calls::ApiCallMetrics;
 use crate::node::member::MemberRuntime;
 use crate::pki::trust_store::{self, TrustStore};
 use crate::process::clock;
 use crate::process::fatal::FatalError;
 use crate::process::tasks::CriticalTasks;
-use crate::releases::NodeReleases;
-use crate::rollout::disruptions::DisruptionExecutor;
-use crate::startup::node_paths::NodePaths;
 use crate::startup::ports::{self, OperatorPort};
 use crate::startup::prepare::PreparedNode;
-use crate::startup::state_dir::StateDir;
+use crate::status::{LocalNode, MUSTERD};
+use crate::status::{StatusReader, StatusWriter};
 
 /// Time limit for the tasks to stop, and then for the endpoint. `TimeoutStopSec` of
 /// `deploy/musterd.service` is longer.
@@ -58,7 +59,7 @@ pub struct Daemon {
     fatal: mpsc::Receiver<FatalError>,
     /// True once a rollout restarts the node.
     restart: watch::Receiver<bool>,
-    calls: Arc<NodeCalls>,
+    participant: Arc<Participant>,
     /// Keeps the state directory locked until all tasks of this node have ended.
     _lock: Arc<StateDir>,
 }
@@ -87,8 +88,8 @@ impl Daemon {
         };
         info!("stopping");
         if outcome.is_ok() {
-            Box::pin(shutdown::stop_pods(&self.calls)).await;
-            if let Some(group) = self.calls.status.status.group() {
+            Box::pin(shutdown::stop_pods(&self.participant)).await;
+            if let Some(group) = self.participant.node.status.group() {
                 group.hand_over_before_stop().await;
             }
         }
@@ -142,12 +143,13 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     };
     let (rejections, rejection_receiver) = rejection_queue();
     tasks.spawn("audit", audit(rejection_receiver, status.reader(), stop.clone()));
-    let node_status =
-        NodeStatusProvider::new(config, status.reader(), trust_store.trust(), endpoint.clone());
-    let (node_calls, restart) = node_calls(node_status, log, &prepared.paths);
-    tasks.spawn("service-status", Arc::clone(&node_calls.status).tell_systemd(stop.clone()));
+    let node = local_node(&prepared, &endpoint, &trust_store, &status, log);
+    let (participant, restart) = Participant::new(Arc::clone(&node));
+    let participant = Arc::new(participant);
+    let node_calls = Arc::new(NodeCalls::new(Arc::clone(&participant)));
+    tasks.spawn("service-status", node_status::tell_systemd(Arc::clone(&node), stop.clone()));
     let hello_handler = Arc::new(HelloService {
-        node_status: Arc::clone(&node_calls.status),
+        node: Arc::clone(&node),
         status: status.clone(),
         token: prepared.token.token.clone(),
         deleted_token: Some(prepared.token.id.clone()).filter(|id| id != prepared.token.token.id()),
@@ -164,7 +166,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     let (quic, calls) = (quic.with_rejections(rejections), service(node_server(&node_calls)));
     endpoint_tasks.spawn("endpoint", quic.run(hello_service, calls, stop_endpoint.clone()));
 
-    let (lock, calls) = (Arc::clone(&prepared.state), Arc::clone(&node_calls));
+    let lock = Arc::clone(&prepared.state);
     let member = MemberRuntime {
         prepared,
         endpoint,
@@ -173,23 +175,40 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         sources,
         formation,
         status,
+        node,
+        participant: Arc::clone(&participant),
         node_calls,
+        api_calls: ApiCallMetrics::default(),
         hello: hello_handler,
         warm_up: TaskTracker::new(),
     };
     tasks.spawn("member", member.run(fatal_sender, stop.clone()));
-    Ok(Daemon { tasks, stop, endpoint_tasks, stop_endpoint, fatal, restart, calls, _lock: lock })
+    Ok(Daemon {
+        tasks,
+        stop,
+        endpoint_tasks,
+        stop_endpoint,
+        fatal,
+        restart,
+        participant,
+        _lock: lock,
+    })
 }
 
-/// Creates the calls about this node, and the order to restart `musterd`.
-fn node_calls(
-    status: NodeStatusProvider,
+/// `log` is that of `musterd`.
+fn local_node(
+    prepared: &PreparedNode,
+    endpoint: &Endpoint,
+    trust_store: &TrustStore,
+    status: &StatusWriter,
     log: ProcessLog,
-    paths: &NodePaths,
-) -> (Arc<NodeCalls>, watch::Receiver<bool>) {
-    let releases = NodeReleases::new(&paths.state_dir);
-    let (disruptions, restart) = DisruptionExecutor::new(paths.clone(), releases.clone());
-    (Arc::new(NodeCalls::new(status, log, disruptions, releases)), restart)
+) -> Arc<LocalNode> {
+    let PreparedNode { config, paths, .. } = prepared;
+    let (name, trust) = (config.name.clone(), trust_store.trust());
+    let node =
+        LocalNode::new(name, config.role, paths.clone(), endpoint.clone(), trust, status.reader());
+    node.add_log(UnitName::new(MUSTERD), log);
+    Arc::new(LocalNode { own_host: config.host.clone(), blanks: config.blanks.clone(), ..node })
 }
 
 fn node_server(node_calls: &Arc<NodeCalls>) -> NodeServer<NodeService> {

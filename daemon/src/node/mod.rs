@@ -2,5 +2,7 @@
 
 #[cfg(test)]
 mod bounds;
+#[cfg(test)]
+mod clock_recovery;
 pub mod compose;
 pub mod member;

@@ -12,7 +12,7 @@ use muster_types::error::chain;
 use muster_types::limits::MAX_ADDRESSES;
 use tracing::warn;
 
-use crate::membership::file::NodeCertificate;
+use crate::machine::membership_file::NodeCertificate;
 use muster_state::{ClusterAuthorities, ClusterState, Member};
 
 /// Returns the certificate profile of a member.

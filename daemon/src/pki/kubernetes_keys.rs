@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, SystemTime};
 
-use muster_init::units::etcd::CertificateWithKey;
 use muster_kubernetes::api::rbac;
 use muster_kubernetes::preflight::address_problem;
 use muster_kubernetes::spec::{
@@ -23,9 +22,10 @@ use muster_state::{ClusterAuthorities, ClusterState, Member};
 use muster_types::error::chain;
 use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY, UNITS};
 use muster_types::{NodeId, NodeName};
+use muster_units::units::etcd::CertificateWithKey;
 
-use crate::etcd::clients as etcd_clients;
 use crate::pki::certificate::ips;
+use crate::pki::etcd_clients;
 use crate::raft::codec::{decode, encode};
 
 /// Error of a cluster without Kubernetes.

@@ -15,12 +15,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::health::status::StatusWriter;
 use crate::pki::certificate::{issue, issue_for_operators, profile};
 use crate::pki::trust_store::TrustStore;
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
 use crate::raft::RaftGroup;
+use crate::status::StatusWriter;
 
 /// Returns true if a new certificate is due: there is none, the present one is old or not
 /// valid yet, or the profile has changed.

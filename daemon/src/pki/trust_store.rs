@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::membership::file::{NodeCertificate, NodeMembership};
+use crate::machine::membership_file::{NodeCertificate, NodeMembership};
 use crate::process::throttle;
 use crate::process::tick::scrub_period;
 use muster_types::error::chain as chain_of;

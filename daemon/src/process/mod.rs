@@ -1,11 +1,8 @@
-//! The `musterd` process: arguments, log, clock, tasks and exit codes.
+//! The `musterd` process: log, clock, tasks and exit codes.
 
 pub mod allocator;
-pub mod args;
 pub mod clock;
 pub(crate) mod clock_control;
-#[cfg(test)]
-mod clock_recovery;
 pub(crate) mod clock_steps;
 pub mod core_dump;
 pub mod fatal;

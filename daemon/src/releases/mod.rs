@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use muster_config::ReleaseTrust;
-use muster_init::releases::{ReleaseError, ReleaseStore, StoredRelease};
 use muster_os::image::{DESCRIPTION, OsImage};
 use muster_release::{Digest, SignedManifest, TrustedKeys, TrustedKeysError};
 use muster_types::error::chain;
+use muster_units::releases::{ReleaseError, ReleaseStore, StoredRelease};
 use tokio::sync::watch;
 
 use self::sent::SentChunks;

@@ -1,10 +1,15 @@
 //! Uploaded manifests for Kubernetes. They spread like releases, but only among control-plane nodes, and the configuration
 //! is their catalogue.
 
+use std::collections::BTreeMap;
+
 use muster_config::{ClusterConfig, ManifestSource};
-use muster_init::releases::ReleaseStore;
 use muster_release::Digest;
 use muster_state::ClusterState;
+use muster_types::ConfigVersion;
+use muster_units::releases::ReleaseStore;
+
+use crate::config::agreed;
 
 /// Number of the latest versions of the configuration whose uploads are kept, for rollbacks.
 const KEPT_VERSIONS: usize = 16;
@@ -17,17 +22,36 @@ pub fn of_config(config: &ClusterConfig) -> impl Iterator<Item = (String, Digest
     })
 }
 
-/// Returns the uploads that a control-plane node keeps, those of the current version first.
-pub fn kept(state: &ClusterState) -> Vec<Digest> {
-    let versions = state.revisions().rev().take(KEPT_VERSIONS);
-    let configs = versions.filter_map(|version| ClusterConfig::parse(&version.files).ok());
-    let mut digests = Vec::new();
-    for (_, digest) in configs.flat_map(|config| of_config(&config)) {
-        if !digests.contains(&digest) {
-            digests.push(digest);
+/// The uploads of each version that a control-plane node keeps them for.
+#[derive(Debug, Default)]
+pub struct KeptUploads(BTreeMap<ConfigVersion, Vec<Digest>>);
+
+impl KeptUploads {
+    /// Reads the versions that are new. Returns all uploads to keep, those of the current version first.
+    pub fn update(&mut self, state: &ClusterState) -> Vec<Digest> {
+        let (mut known, mut digests) = (std::mem::take(&mut self.0), Vec::new());
+        for revision in state.revisions().rev().take(KEPT_VERSIONS) {
+            let own = known.remove(&revision.version).unwrap_or_else(|| {
+                let config = if revision.version == state.config_version() {
+                    agreed::of_state(state)
+                } else {
+                    agreed::parse(&revision.files)
+                };
+                config
+                    .iter()
+                    .flat_map(|config| of_config(config))
+                    .map(|(_, digest)| digest)
+                    .collect()
+            });
+            for digest in &own {
+                if !digests.contains(digest) {
+                    digests.push(*digest);
+                }
+            }
+            self.0.insert(revision.version, own);
         }
+        digests
     }
-    digests
 }
 
 /// Returns true if this node has all of an upload.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_gossip::{LivenessState, LivenessView};
-use muster_init::units::ProgramVersion;
 use muster_kubernetes::api::{KubernetesApiClient, nodes};
 use muster_kubernetes::spec::KeyFile;
 use muster_state::command::StartRollout;
@@ -13,6 +12,7 @@ use muster_state::rollout::{Convergence, DisruptionBlocker, SettleTime, obstacle
 use muster_state::{ClusterState, Command, Release};
 use muster_types::NodeId;
 use muster_types::error::chain;
+use muster_units::units::ProgramVersion;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 
@@ -180,7 +180,7 @@ async fn needs_drain(
         return Ok(true);
     }
     let unknown = |why: String| format!("the version of its kubelet is unknown: {why}");
-    let specs = observer.own().status.status.get(|own| own.kubernetes.specs.clone());
+    let specs = observer.own().node.status.get(|own| own.kubernetes.specs.clone());
     let specs = specs.ok_or_else(|| unknown("Kubernetes has not started".to_owned()))?;
     let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
     let kubelet = nodes::kubelet_version(&mut client, &member.name).await;

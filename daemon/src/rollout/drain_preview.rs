@@ -10,8 +10,8 @@ use muster_state::{ClusterState, Rollout};
 use muster_types::text::sanitize;
 use tokio::time::timeout;
 
-use crate::health::status::StatusReader;
 use crate::health::warnings::MAX_FINDINGS;
+use crate::status::StatusReader;
 
 /// Time limit for the API. A rollout must be able to start without it.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::machine::calls::NodeCalls;
-use crate::rollout::disruptions::updater;
+use crate::disruption::participant::Participant;
+use crate::disruption::updater;
 use crate::rollout::slot_request;
 
 /// Interval at which a port in use is tried again.
@@ -42,7 +42,7 @@ const MAX_BODY: usize = 4 << 10;
 /// The server of this node.
 #[derive(Debug)]
 pub struct FleetLock {
-    pub node_calls: Arc<NodeCalls>,
+    pub participant: Arc<Participant>,
 }
 
 /// A refused request: the status, a word for programs and a text for people.
@@ -99,7 +99,7 @@ impl FleetLock {
 
     async fn handle(&self, request: Request<Incoming>) -> Result<(), Refusal> {
         let is_done = parse(request).await?;
-        let state_dir = &self.node_calls.disruptions.paths.state_dir;
+        let state_dir = &self.participant.node.paths.state_dir;
         updater::set_pending(state_dir, !is_done).await.map_err(|error| {
             let why = format!("cannot record the request in {}: {error}", state_dir.display());
             (StatusCode::INTERNAL_SERVER_ERROR, "disk_failed", why)
@@ -114,7 +114,7 @@ impl FleetLock {
     /// Asks the control plane.
     async fn request(&self, is_done: bool) -> Result<RequestSlotReply, Refusal> {
         let request = RequestSlotRequest { is_done, restarts_kubelet: false };
-        slot_request::send(&self.node_calls, request).await.map_err(|why| {
+        slot_request::send(&self.participant, request).await.map_err(|why| {
             let why = format!("no control-plane node answers: {why}");
             (StatusCode::SERVICE_UNAVAILABLE, "control_plane_unavailable", why)
         })

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use muster_init::units::etcd::client::MemberClient;
 use muster_state::rollout::SlotHold;
 use muster_state::{ClusterState, Command};
 use muster_types::NodeId;
 use muster_types::error::chain;
+use muster_units::units::etcd::client::MemberClient;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 

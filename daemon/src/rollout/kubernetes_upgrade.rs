@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_init::units::ProgramVersion;
-use muster_init::units::version_rules::{containerd_warning, etcd_warning};
 use muster_kubernetes::units::{RunningUnit, check_rollout, needs_stages};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator as wire;
@@ -15,6 +13,8 @@ use muster_state::rollout::Disruption;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, UpgradeStage};
 use muster_types::text::counted;
 use muster_types::wire::NOT_ASKED;
+use muster_units::units::ProgramVersion;
+use muster_units::units::version_rules::{containerd_warning, etcd_warning};
 use tonic::Status;
 
 /// Refuses a plan that would break the skew policy, and adds the stages and drains that it needs. Returns warnings.

@@ -1,15 +1,14 @@
-//! Rollouts: the leader's controller, and the disruptions that each node carries out.
+//! Rollouts: the leader's controller, and the requests for the disruption slot.
 
-pub mod call_flag;
 pub mod controller;
 pub(crate) mod convergence;
-pub mod disruptions;
 pub(crate) mod drain_preview;
 pub mod fleet_lock;
 pub(crate) mod holds;
-pub mod hooks;
 pub(crate) mod kubernetes_upgrade;
+pub(crate) mod maintenance;
 pub mod observer;
 pub(crate) mod orders;
+pub mod scrub;
 pub mod slot_request;
 pub mod user_check;

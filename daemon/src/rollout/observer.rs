@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use muster_gossip::{LivenessState, LivenessView};
-use muster_init::units::etcd::client::MemberClient;
 use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
 use muster_services::node::node_client::NodeClient;
@@ -16,14 +15,14 @@ use muster_state::rollout::{
     RolloutPhase, obstacles_of_holder,
 };
 use muster_state::{ClusterState, QuorumEvidence};
-use muster_transport::endpoint::Endpoint;
 use muster_types::NodeId;
 use muster_types::text::{sanitize, sanitize_within};
+use muster_units::units::etcd::client::MemberClient;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use crate::etcd::clients::EtcdClients;
-use crate::machine::calls::NodeCalls;
+use crate::disruption::participant::Participant;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::{GroupError, RaftGroup};
 use crate::rollout::orders::{self as rollout_orders, HolderOrder};
@@ -44,9 +43,8 @@ const SPARE_WORKERS: usize = 16;
 #[derive(Debug)]
 pub struct RolloutObserver {
     group: RaftGroup,
-    endpoint: Endpoint,
     /// Answers for this node.
-    own: Arc<NodeCalls>,
+    own: Arc<Participant>,
     etcd: EtcdClients,
     /// Time since when each node has been ready, with the instance that is. `None` on a node that answers
     /// an operator: it does not know.
@@ -62,9 +60,9 @@ struct Answer {
 }
 
 impl RolloutObserver {
-    pub fn new(group: &RaftGroup, endpoint: &Endpoint, own: &Arc<NodeCalls>) -> Self {
-        let (group, endpoint, own) = (group.clone(), endpoint.clone(), Arc::clone(own));
-        Self { group, endpoint, own, etcd: EtcdClients::default(), ready: None, last: None }
+    pub fn new(group: &RaftGroup, own: &Arc<Participant>) -> Self {
+        let (group, own) = (group.clone(), Arc::clone(own));
+        Self { group, own, etcd: EtcdClients::default(), ready: None, last: None }
     }
 
     /// Notes since when nodes are ready. Observations must then follow each other closely.
@@ -75,15 +73,14 @@ impl RolloutObserver {
 
     /// Returns another observer of the same nodes.
     pub(super) fn without_history(&self) -> Self {
-        Self::new(&self.group, &self.endpoint, &self.own)
+        Self::new(&self.group, &self.own)
     }
 
     pub const fn group(&self) -> &RaftGroup {
         &self.group
     }
 
-    /// The calls about this node.
-    pub fn own(&self) -> &NodeCalls {
+    pub fn own(&self) -> &Participant {
         &self.own
     }
 
@@ -185,7 +182,7 @@ impl RolloutObserver {
         self.plain_health(node).await.is_some_and(|health| health.waiting_for.is_empty())
     }
 
-    /// Returns true if another control-plane node shows its [flag](super::call_flag).
+    /// Returns true if another control-plane node shows its [flag](crate::disruption::call_flag).
     pub(crate) async fn sees_call_flag(&self, state: &ClusterState) -> bool {
         let mut others = state.control_plane_ids();
         others.remove(&self.group.me());
@@ -215,24 +212,33 @@ impl RolloutObserver {
         if node == self.group.me() {
             return Ok(self.own.stable_health(&request).await);
         }
-        Ok(NodeClient::new(self.endpoint.channel(node)).check_health(request).await?.into_inner())
+        Ok(NodeClient::new(self.own.node.endpoint.channel(node))
+            .check_health(request)
+            .await?
+            .into_inner())
     }
 
     async fn order(&self, node: NodeId, order: DisruptRequest) -> Result<DisruptReply, Status> {
         if node == self.group.me() {
             return Ok(self.own.disrupt(&order).await);
         }
-        let mut client = NodeClient::new(self.endpoint.channel(node));
+        let mut client = NodeClient::new(self.own.node.endpoint.channel(node));
         Ok(client.disrupt(order).await?.into_inner())
     }
 
     fn order_for(&self, state: &ClusterState, node: NodeId) -> Option<HolderOrder> {
-        let drains = self.own.status.status.get(|own| own.kubernetes.drains.clone());
+        let drains = self.own.node.status.get(|own| own.kubernetes.drains.clone());
         let recent = self.last.as_ref().filter(|(at, _)| at.elapsed() < MAX_GATE_AGE);
         let obstacles = recent.map(|(_, observed)| obstacles_of_holder(state, observed, &node));
-        let known = (&drains, obstacles.as_deref());
         let (may_cancel, now) = (self.ready.is_some(), self.group.deadline_time());
-        let mut order = rollout_orders::for_holder(state, node, known, may_cancel, now)?;
+        let mut order = rollout_orders::for_holder(
+            state,
+            node,
+            &drains,
+            obstacles.as_deref(),
+            may_cancel,
+            now,
+        )?;
         let is_ready =
             |other: &NodeId| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
         order.request.defers_restart = state.is_control_plane(&node)
@@ -324,7 +330,8 @@ fn read_reply(reply: DisruptReply, undrained: Option<String>, cancellation: &str
     let disrupted = match reply.result() {
         Outcome::Unspecified => None,
         Outcome::Done => Some(Ok(())),
-        Outcome::Failed if reply.failure == NOT_DRAINED => {
+        // Version 0.1.0 sends only the words.
+        Outcome::Failed if reply.is_cancelled || reply.failure == NOT_DRAINED => {
             Some(Err(sanitize_within(cancellation, MAX_ROLLOUT_REASON)))
         }
         Outcome::Failed => Some(Err(sanitize(&reply.failure))),

@@ -14,7 +14,7 @@ use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
 use muster_types::{NodeId, Role, UnixMillis};
 
-use crate::health::status::DrainBlockers;
+use crate::status::DrainBlockers;
 
 /// Time that a node with a new release has beyond the deadline and the settle time of the rollout, until it
 /// returns to the release before by itself.
@@ -60,7 +60,8 @@ pub(crate) struct HolderOrder {
 pub(crate) fn for_holder(
     state: &ClusterState,
     node: NodeId,
-    (drains, obstacles): (&DrainBlockers, Option<&[String]>),
+    drains: &DrainBlockers,
+    obstacles: Option<&[String]>,
     may_cancel: bool,
     now: UnixMillis,
 ) -> Option<HolderOrder> {

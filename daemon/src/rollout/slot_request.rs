@@ -19,12 +19,12 @@ use muster_types::{DurationMillis, NodeId, UnixMillis};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::health::status::StatusReader;
-use crate::machine::calls::NodeCalls;
+use crate::disruption::damaged_log;
+use crate::disruption::participant::Participant;
 use crate::raft::RaftGroup;
 use crate::raft::grpc_status::unavailable;
-use crate::rollout::disruptions::damaged_log;
 use crate::rollout::observer::RolloutObserver;
+use crate::status::StatusReader;
 
 /// Time for which the node must be ready again before it gives the slot back.
 const SETTLE: DurationMillis = DurationMillis::from_millis(10_000);
@@ -64,20 +64,20 @@ fn holds_slot(state: &ClusterState, node: &NodeId) -> bool {
 
 /// Sends a request of this node to the control plane. The error is the reason why no node of it has answered.
 pub async fn send(
-    own: &Arc<NodeCalls>,
+    own: &Arc<Participant>,
     request: RequestSlotRequest,
 ) -> Result<RequestSlotReply, String> {
-    if !request.is_done && own.status.status.get(|node| node.log_damage.is_some()) {
+    if !request.is_done && own.node.status.get(|node| node.log_damage.is_some()) {
         return Ok(RequestSlotReply { is_held: false, reason: damaged_log::REFUSAL.to_owned() });
     }
-    if let Some(group) = own.status.status.group() {
+    if let Some(group) = own.node.status.group() {
         let reply = Box::pin(answer(&group, own, group.me(), request)).await;
         return reply.map_err(|status| status.message().to_owned());
     }
-    let peers: Vec<_> = own.status.trust.borrow().control_plane().map(|(id, _)| *id).collect();
+    let peers: Vec<_> = own.node.trust.borrow().control_plane().map(|(id, _)| *id).collect();
     let mut last = "none is known".to_owned();
     for peer in peers {
-        let mut client = NodeClient::new(own.status.endpoint.channel(peer));
+        let mut client = NodeClient::new(own.node.endpoint.channel(peer));
         match timeout(CALL_TIMEOUT, client.request_slot(request)).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
             Ok(Err(status)) => status.message().clone_into(&mut last),
@@ -90,7 +90,7 @@ pub async fn send(
 /// Answers a request of `node`.
 pub async fn answer(
     group: &RaftGroup,
-    own: &Arc<NodeCalls>,
+    own: &Arc<Participant>,
     node: NodeId,
     request: RequestSlotRequest,
 ) -> Result<RequestSlotReply, Status> {
@@ -104,7 +104,7 @@ pub async fn answer(
 /// Starts the rollout that restarts the kubelet of `node`. Returns the reason if it cannot begin now.
 async fn restart_kubelet(
     group: &RaftGroup,
-    own: &Arc<NodeCalls>,
+    own: &Arc<Participant>,
     node: NodeId,
 ) -> Result<Option<String>, Status> {
     let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
@@ -125,7 +125,7 @@ async fn restart_kubelet(
     if is_slot_kept_for_operator(&state, group.deadline_time()) {
         return Ok(Some("an operator has just ended a rollout, and may start another".to_owned()));
     }
-    let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
+    let mut observer = RolloutObserver::new(group, own);
     let found =
         observer.observe(&state, None, [node]).await.map_err(|error| unavailable(&error))?;
     let obstacles = kubelet_obstacles(&state, &found, &node);
@@ -140,7 +140,7 @@ async fn restart_kubelet(
 /// Asks for the slot for the machine of `node`, or for its end.
 async fn request_slot(
     group: &RaftGroup,
-    own: &Arc<NodeCalls>,
+    own: &Arc<Participant>,
     node: NodeId,
     is_done: bool,
 ) -> Result<RequestSlotReply, Status> {
@@ -166,7 +166,7 @@ async fn request_slot(
         }
         // It overtakes a rollout only if it can go at once. Otherwise that one might never continue.
         if state.rollout().is_some() {
-            let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
+            let mut observer = RolloutObserver::new(group, own);
             let found = observer
                 .observe(&state, None, [node])
                 .await
@@ -187,7 +187,7 @@ async fn request_slot(
     if timeout(limit, granted).await.is_ok_and(|state| state.is_ok()) {
         // The permission is for the turn in which the node was found drained.
         let turn = group.state();
-        let reason = match undrained(group, &own.status.status, &node).await? {
+        let reason = match undrained(group, &own.node.status, &node).await? {
             None if is_held => closed_gate(group, own, node).await?,
             reason => reason,
         };
@@ -234,14 +234,14 @@ fn verdict(state: &ClusterState, node: &NodeId, obstacle: Option<String>) -> Req
 /// Returns the reason why a control-plane node must not go down now. Its updater may ask long after the grant.
 async fn closed_gate(
     group: &RaftGroup,
-    own: &Arc<NodeCalls>,
+    own: &Arc<Participant>,
     node: NodeId,
 ) -> Result<Option<String>, Status> {
     let state = group.state();
     if state.holder_before_second_gate() != Some(node) {
         return Ok(None);
     }
-    let mut observer = RolloutObserver::new(group, &own.status.endpoint, own);
+    let mut observer = RolloutObserver::new(group, own);
     let found = observer.observe(&state, None, []).await.map_err(|error| unavailable(&error))?;
     Ok(obstacles_of_holder(&state, &found, &node).into_iter().next())
 }

@@ -15,7 +15,7 @@ use muster_types::text::{sanitize, sanitize_within};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rollout::hooks::HookProgram;
+use crate::machine::hooks::HookProgram;
 
 /// Time limit for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);

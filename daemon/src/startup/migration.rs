@@ -5,8 +5,8 @@ use std::path::Path;
 use muster_migrate::{BACKUP, MigrationError, MigrationStage};
 use muster_types::error::chain;
 
+use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
-use crate::startup::state_dir::StateDir;
 
 /// Rejects a directory that needs `musterd migrate`.
 pub fn check(path: &Path) -> Result<(), FatalError> {

@@ -1,8 +1,7 @@
-//! The start of a node: its checks, ports, paths and state directory.
+//! The start of a node: its arguments, checks and ports.
 
+pub mod args;
 pub mod migration;
-pub mod node_paths;
 mod own_slot;
 pub mod ports;
 pub mod prepare;
-pub mod state_dir;

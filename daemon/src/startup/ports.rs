@@ -15,8 +15,8 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::health::status::StatusWriter;
 use crate::process::fatal::FatalError;
+use crate::status::StatusWriter;
 
 /// Interval of the attempts to bind a busy port. An attempt costs two system calls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

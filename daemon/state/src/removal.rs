@@ -117,7 +117,7 @@ fn check_raft_voters(
         )));
     }
     let silent: Vec<_> = rest.silent().copied().collect();
-    Err(no_majority(state, &name, "Raft", (&rest, &silent), OR_REMOVE))
+    Err(no_majority(state, &name, "Raft", &rest, &silent, OR_REMOVE))
 }
 
 /// Refuses a removal after which no majority of etcd's voters would answer. By force it is allowed

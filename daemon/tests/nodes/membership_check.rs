@@ -8,7 +8,7 @@ use muster_state::command::{RaiseFeatureLevel, RecoverCluster};
 use muster_state::feature_level::RECOVERY;
 use muster_state::{AuditActor, Command, MemberReport};
 use muster_types::{Role, Timeline};
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
 use musterd::membership::check::MembershipCheck;
 use musterd::pki::trust_store;
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use muster_state::command::RevokeToken;
 use muster_state::{AuditActor, Command};
 use muster_types::ClusterId;
 use musterd::api::hello::neighbours::NeighbourGreeter;
-use musterd::health::status::StatusWriter;
+use musterd::status::StatusWriter;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -14,9 +14,9 @@ use muster_messages::node::{
 };
 use muster_storage::MAX_SNAPSHOT;
 use muster_types::{FeatureLevel, NodeId};
-use musterd::health::status::{OwnAddresses, StatusWriter};
 use musterd::membership::report::run_on_worker;
 use musterd::raft::codec::encode;
+use musterd::status::{OwnAddresses, StatusWriter};
 use openraft::error::Fatal;
 use openraft::raft::SnapshotResponse;
 use openraft::{SnapshotMeta, StoredMembership, Vote};

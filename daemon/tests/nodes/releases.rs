@@ -9,9 +9,9 @@ use muster_release::{
     Architecture, ChunkHasher, ReleaseComponent, ReleaseManifest, SignedManifest, Version,
 };
 use muster_types::FeatureLevel;
-use musterd::health::status::{NodeStatus, StatusWriter};
 use musterd::releases::NodeReleases;
 use musterd::releases::controller::ReleaseController;
+use musterd::status::{NodeStatus, StatusWriter};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_files::{PRIVATE_MODE, replace_if_changed};
-use muster_init::units::ProgramVersion;
 use muster_types::kubernetes::{CONTAINERD, UpgradeStage};
+use muster_units::units::ProgramVersion;
 use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::program::SYSTEM_PATH;

@@ -5,10 +5,10 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use muster_init::facts::{self, AddressKind, is_container_interface};
-use muster_init::units::version_rules::containerd_warning;
 use muster_types::kubernetes::{CONTAINERD, ClusterNetwork, KUBELET};
 use muster_types::{Role, Subnet};
+use muster_units::facts::{self, AddressKind, is_container_interface};
+use muster_units::units::version_rules::containerd_warning;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;

@@ -10,9 +10,9 @@ use std::process::{Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use muster_init::logs::LastLines;
-use muster_init::supervisor::Privileges;
 use muster_types::text::sanitize;
+use muster_units::logs::LastLines;
+use muster_units::supervisor::Privileges;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;

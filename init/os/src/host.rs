@@ -44,6 +44,18 @@ pub fn foresee_problems(config: &HostConfig) -> HostProblems {
 /// Writes the files of the network, the resolver and the clock, before those services start. Returns the names of the
 /// network's files that have changed or gone.
 pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {
+    // No `..`: a new field must be applied here, or in `apply_at_boot`.
+    let HostConfig {
+        interfaces: _,
+        nameservers,
+        search_domains,
+        time_servers,
+        env: _,
+        modules: _,
+        kernel_args: _,
+        disks: _,
+        extensions: _,
+    } = config;
     let files = network::render(config, &hardware::links()).files;
     let mut changed = Vec::new();
     for name in names_in(NETWORK).into_iter().filter(|name| !files.contains_key(name)) {
@@ -53,15 +65,12 @@ pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {
     for (name, text) in files {
         changed.extend(update(&Path::new(NETWORK).join(&name), &text)?.then_some(name));
     }
-    let servers: Vec<_> = config.nameservers.iter().flatten().map(ToString::to_string).collect();
+    let servers: Vec<_> = nameservers.iter().flatten().map(ToString::to_string).collect();
     let words = |list: &Option<Vec<String>>| list.as_deref().unwrap_or_default().join(" ");
-    let resolver = format!(
-        "[Resolve]\nDNS={}\nDomains={}\n",
-        servers.join(" "),
-        words(&config.search_domains)
-    );
+    let resolver =
+        format!("[Resolve]\nDNS={}\nDomains={}\n", servers.join(" "), words(search_domains));
     changed.extend(update(Path::new(RESOLVER), &resolver)?.then(|| "systemd-resolved".to_owned()));
-    let clock = format!("[Time]\nNTP={}\n", words(&config.time_servers));
+    let clock = format!("[Time]\nNTP={}\n", words(time_servers));
     changed.extend(update(Path::new(CLOCK), &clock)?.then(|| "systemd-timesyncd".to_owned()));
     Ok(changed)
 }

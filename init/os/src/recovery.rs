@@ -76,7 +76,7 @@ impl DiskSecret {
 
     /// Opens an envelope with any private key in a file.
     pub fn unwrap_with(envelope: &str, key_file: &str) -> Result<Self, String> {
-        let lines = key_file.trim_start_matches('\u{feff}').lines();
+        let lines = key_file.lines();
         let keys: Vec<Identity> = lines.filter_map(|line| line.trim().parse().ok()).collect();
         if keys.is_empty() {
             return Err("the file has no line that begins with AGE-SECRET-KEY-1".to_owned());
@@ -105,7 +105,7 @@ mod tests {
             node: "cp-1".to_owned(),
         };
         let envelope = secret.wrap(&[first.1, second.1.clone()]).unwrap();
-        let from_windows = format!("\u{feff}{}", second.0.replace('\n', "\r\n"));
+        let from_windows = second.0.replace('\n', "\r\n");
         for file in [&first.0, &from_windows] {
             assert_eq!(DiskSecret::unwrap_with(&envelope, file).unwrap(), secret);
         }

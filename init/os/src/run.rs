@@ -76,6 +76,15 @@ pub fn names_in(directory: impl AsRef<Path>) -> Vec<String> {
     names
 }
 
+/// Returns the type of the file system that is mounted at a directory; `None` if none is.
+pub fn mounted_type(point: &str) -> Option<String> {
+    procfs::mounts()
+        .ok()?
+        .into_iter()
+        .rfind(|mount| mount.fs_file == point)
+        .map(|mount| mount.fs_vfstype)
+}
+
 pub fn mount(device: &str, point: &str, kind: &str, options: &str) -> Result<(), String> {
     run("mount", &["--mkdir", "-t", kind, "-o", options, device, point]).map(drop)
 }

@@ -9,7 +9,7 @@ use crate::erasure::zero;
 use crate::hardware::{self, Disk, Partition};
 use crate::luks::{Binding, HEADER_BYTES, Volume};
 use crate::paths::{CONFIG, ESP, PARTITIONS, STATE};
-use crate::run::{Attempted as _, mount, read_optional, read_text, run, settle};
+use crate::run::{Attempted as _, mount, mounted_type, read_optional, read_text, run, settle};
 use crate::seed::{self, PRIVATE, Seed};
 use crate::{entries, ext4, space, stored};
 
@@ -222,7 +222,7 @@ impl SystemDisk {
 
 /// Returns the name of the EFI system partition and its fault, if the boot could not mount it.
 pub fn esp_problem() -> Option<(String, String)> {
-    let is_mounted = read_text("/proc/self/mounts").contains(&format!(" {ESP} vfat "));
+    let is_mounted = mounted_type(ESP).is_some_and(|kind| kind == "vfat");
     let why = "it does not mount, so the node cannot be upgraded; its data is not affected; see `musterctl logs journal`";
     (!is_mounted).then(|| (ESP_PARTITION.to_owned(), why.to_owned()))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_os::console_addresses::console_addresses;
 use muster_os::report::{Condition, DiskStep, Report, UnitReport, image_version, uptime};
 use muster_os::run::read_text;
+use procfs::{Current as _, Meminfo};
 
 /// `EXT4_SUPER_MAGIC` of `linux/magic.h`.
 const EXT4: rustix::fs::FsWord = 0xef53;
@@ -57,7 +58,7 @@ impl Facts {
             units: UnitReport::read_all(),
             uptime,
             load: read_text("/proc/loadavg").split(' ').take(3).collect::<Vec<_>>().join("  "),
-            memory: memory(&read_text("/proc/meminfo")),
+            memory: memory(),
         }
     }
 
@@ -71,13 +72,9 @@ impl Facts {
     }
 }
 
-fn memory(meminfo: &str) -> Option<Share> {
-    let bytes = |name| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
-    };
-    let whole = bytes("MemTotal:")?;
-    Some(Share { part: whole.saturating_sub(bytes("MemAvailable:")?), whole })
+fn memory() -> Option<Share> {
+    let Meminfo { mem_total: whole, mem_available, .. } = Meminfo::current().ok()?;
+    Some(Share { part: whole.saturating_sub(mem_available?), whole })
 }
 
 /// A live system, and one whose state is unusable, has /var in memory.

@@ -1,16 +1,15 @@
 //! Host name, disk space and memory.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use procfs::{Current as _, Meminfo};
 
 /// A fact that could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FactError {
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("unexpected content in {}: {content}", path.display())]
-    Unexpected { path: PathBuf, content: String },
 }
 
 impl FactError {
@@ -43,16 +42,9 @@ pub fn space(path: &Path) -> Result<StorageCapacity, FactError> {
 
 /// Main memory; `free` is what the kernel could hand out without swapping.
 pub fn memory() -> Result<StorageCapacity, FactError> {
-    let path = Path::new("/proc/meminfo");
-    let text = fs::read_to_string(path).map_err(FactError::read(path))?;
-    let field = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")).map(str::trim);
-        kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib.saturating_mul(1024)).ok_or_else(
-            || FactError::Unexpected { path: path.to_owned(), content: format!("no {name}") },
-        )
-    };
-    Ok(StorageCapacity { total: field("MemTotal:")?, free: field("MemAvailable:")? })
+    let failed = |error| FactError::read(Path::new(Meminfo::PATH))(io::Error::other(error));
+    let Meminfo { mem_total, mem_available, mem_free, .. } = Meminfo::current().map_err(failed)?;
+    Ok(StorageCapacity { total: mem_total, free: mem_available.unwrap_or(mem_free) })
 }
 
 #[cfg(test)]

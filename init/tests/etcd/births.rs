@@ -1,8 +1,8 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use muster_init::units::etcd::EtcdStatus;
-use muster_init::units::{UnitHealth, UnitPhase};
+use muster_units::units::etcd::EtcdStatus;
+use muster_units::units::{UnitHealth, UnitPhase};
 
 use crate::support::{TestCluster, end_all, start_all};
 

@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use muster_init::units::etcd::client::{CallErrorKind, EtcdCallTimeouts, EtcdTls, MemberClient};
+use muster_units::units::etcd::client::{CallErrorKind, EtcdCallTimeouts, EtcdTls, MemberClient};
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{TestAuthority, TestCluster, end_all, start_all, until};

@@ -3,10 +3,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use muster_init::supervisor::ProcessExit;
-use muster_init::units::etcd::EtcdStatus;
-use muster_init::units::{UnitHealth, UnitPhase};
 use muster_types::etcd::{EtcdDataState, EtcdGeneration, InitialClusterState};
+use muster_units::supervisor::ProcessExit;
+use muster_units::units::etcd::EtcdStatus;
+use muster_units::units::{UnitHealth, UnitPhase};
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{TestCluster, end_all, start_all, until};

@@ -1,6 +1,6 @@
 use anyhow::{Context, Result, ensure};
-use muster_init::units::etcd::client::{AlarmKind, CallErrorKind, EtcdCallError};
 use muster_types::etcd::{EtcdMemberId, InitialClusterState};
+use muster_units::units::etcd::client::{AlarmKind, CallErrorKind, EtcdCallError};
 
 use crate::support::{TestCluster, TestEtcdNode, end_all, start_all, until};
 

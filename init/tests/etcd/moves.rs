@@ -1,9 +1,9 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
-use muster_init::units::etcd::{EtcdPeerRoute, EtcdPeerRoutes};
 use muster_types::NodeId;
 use muster_types::etcd::EtcdPeer;
+use muster_units::units::etcd::{EtcdPeerRoute, EtcdPeerRoutes};
 
 use crate::support::{TestCluster, TestEtcdNode, end_all, start_all, until};
 
@@ -80,6 +80,6 @@ async fn members_that_exchange_all_their_addresses_stay_the_same_members() -> Re
     end_all(nodes).await
 }
 
-fn has_restarted(status: &muster_init::units::etcd::EtcdStatus) -> bool {
+fn has_restarted(status: &muster_units::units::etcd::EtcdStatus) -> bool {
     status.unit.restarts > 0 && status.unit.health.is_healthy()
 }

@@ -3,10 +3,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use muster_init::units::UnitPhase;
-use muster_init::units::etcd::EtcdStatus;
-use muster_init::units::etcd::client::snapshot::{self, SnapshotDigest};
-use muster_init::units::etcd::restore::{RestoreError, RestoreOutcome, restore};
+use muster_units::units::UnitPhase;
+use muster_units::units::etcd::EtcdStatus;
+use muster_units::units::etcd::client::snapshot::{self, SnapshotDigest};
+use muster_units::units::etcd::restore::{RestoreError, RestoreOutcome, restore};
 
 use crate::support::{TestCluster, TestEtcdNode, end_all, start_all, until};
 

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow};
-use muster_init::supervisor::SupervisionPolicy;
-use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdClient, EtcdTls, MemberClient};
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::{
-    CertificateWithKey, EtcdCredentials, EtcdProgram, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
-    InitialCluster, TrustedAuthorities, credentials, locate, policy,
-};
 use muster_pki::authority::{self, AuthorityKind};
 use muster_pki::leaf::{self, CertificateProfile, KeyPair};
 use muster_types::etcd::{EtcdGeneration, EtcdPeer, InitialClusterState, url};
 use muster_types::{ClusterId, NodeName};
+use muster_units::supervisor::SupervisionPolicy;
+use muster_units::units::etcd::client::{EtcdCallTimeouts, EtcdClient, EtcdTls, MemberClient};
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::{
+    CertificateWithKey, EtcdCredentials, EtcdProgram, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
+    InitialCluster, TrustedAuthorities, credentials, locate, policy,
+};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -151,16 +151,28 @@ impl HostConfig {
 
     /// Returns each field with its path; null if the document lacks it.
     fn all(&self) -> [(&'static str, Value); 9] {
+        // No `..`: a new field must be listed.
+        let Self {
+            interfaces,
+            nameservers,
+            search_domains,
+            time_servers,
+            env,
+            modules,
+            kernel_args,
+            disks,
+            extensions,
+        } = self;
         [
-            (fields::INTERFACES.path(), json!(self.interfaces)),
-            (fields::NAMESERVERS.path(), json!(self.nameservers)),
-            (fields::SEARCH_DOMAINS.path(), json!(self.search_domains)),
-            (fields::TIME_SERVERS.path(), json!(self.time_servers)),
-            (fields::ENV.path(), json!(self.env)),
-            (fields::MODULES.path(), json!(self.modules)),
-            (fields::KERNEL_ARGS.path(), json!(self.kernel_args)),
-            (fields::DISKS.path(), json!(self.disks)),
-            (fields::EXTENSIONS.path(), json!(self.extensions)),
+            (fields::INTERFACES.path(), json!(interfaces)),
+            (fields::NAMESERVERS.path(), json!(nameservers)),
+            (fields::SEARCH_DOMAINS.path(), json!(search_domains)),
+            (fields::TIME_SERVERS.path(), json!(time_servers)),
+            (fields::ENV.path(), json!(env)),
+            (fields::MODULES.path(), json!(modules)),
+            (fields::KERNEL_ARGS.path(), json!(kernel_args)),
+            (fields::DISKS.path(), json!(disks)),
+            (fields::EXTENSIONS.path(), json!(extensions)),
         ]
     }
 

@@ -20,6 +20,7 @@ mod docs;
 mod document;
 mod edit;
 mod effective;
+mod encoding;
 mod etcd_flags;
 mod field;
 mod fields;
@@ -77,6 +78,7 @@ pub use effective::{
     AuditConfig, ClusterSection, DiscoveryConfig, DnsDiscoveryConfig, EtcdConfig,
     ImportedAuthority, NetworkConfig, NodeConfig, OperatorConfig,
 };
+pub use encoding::{NotText, decode_text};
 pub use field::{ChangeImpact, FieldDefinition, Patchability, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;

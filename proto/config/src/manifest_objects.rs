@@ -14,7 +14,7 @@ use super::tree::invisible_cause;
 /// The first problem with its line in `text`. It repeats nothing of the text, which may have secrets.
 pub fn split_manifest(text: &str) -> Result<Vec<ManifestObject>, String> {
     let mut objects = Vec::new();
-    for (line, text) in documents(text.strip_prefix('\u{feff}').unwrap_or(text)) {
+    for (line, text) in documents(text) {
         let Some(name) = read_name(&text, line)? else { continue };
         check_name(&name).map_err(|why| format!("has an object at its line {line} that {why}"))?;
         if objects.len() == MAX_MANIFEST_OBJECTS {

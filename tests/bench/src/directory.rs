@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
 
 use super::joins::{admit, client_hosts};
 use super::measurement::Measurement;

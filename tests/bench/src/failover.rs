@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use futures::future::BoxFuture;
-use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient};
+use muster_units::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 

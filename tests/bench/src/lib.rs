@@ -5,7 +5,6 @@
 //! the lab's network namespaces ([`muster_tests::lab::inside`]), and every load is bounded in
 //! number and time.
 
-pub mod charts;
 pub mod machine;
 pub mod measurement;
 pub mod member_view;

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::EtcdTls;
+use muster_units::units::etcd::client::EtcdTls;
 use tokio::task::JoinSet;
 
 use super::measurement::{Measurement, Samples};

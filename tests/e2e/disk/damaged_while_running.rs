@@ -16,7 +16,7 @@ use muster_tests::checker::{invariants, run};
 use muster_tests::documented_steps::commands_under;
 use muster_tests::updater::{ask_fleet_lock, enable_fleet_lock};
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
 
 use super::damaged_files::{flip_bit, newest_byte};
 use super::disk_faults::leader;

@@ -9,8 +9,6 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use muster_formation::birth::BirthRecord;
-use muster_init::units::etcd::credentials::{CredentialPaths, chain_pem};
-use muster_init::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_sources::remembered;
 use muster_tests::exclusive::MachineLock;
 use muster_tests::first_seconds::{
@@ -20,10 +18,12 @@ use muster_tests::power_cut::{
     DurabilityMutation, SimulatedDisk, SyscallEvent, SyscallTrace, scratch,
 };
 use muster_tests::secrets::if_exists;
+use muster_units::units::etcd::credentials::{CredentialPaths, chain_pem};
+use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use musterd::etcd::restore;
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
+use musterd::machine::state_dir::StateDir;
 use musterd::startup::prepare;
-use musterd::startup::state_dir::StateDir;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -172,7 +172,8 @@ fn check_cuts(
     trace: &SyscallTrace,
     mut observed: Observed,
     rarity: u32,
-    (cuts, seed): (&mut usize, u64),
+    cuts: &mut usize,
+    seed: u64,
 ) -> Result<Vec<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut failures = Vec::new();
@@ -213,7 +214,7 @@ fn a_node_in_its_first_seconds_survives_a_cut_at_any_point() -> Result<()> {
     let (mut cuts, mut failures) = (0, Vec::new());
     for seed in 0..soak.map_or(5, |cuts| cuts / 100 + 5) {
         let mut disk = first_disk.clone();
-        failures.extend(check_cuts(&mut disk, &trace, Observed::default(), 1, (&mut cuts, seed))?);
+        failures.extend(check_cuts(&mut disk, &trace, Observed::default(), 1, &mut cuts, seed)?);
         disk.compare(dir.path()).context("the fault model misread the victim")?;
     }
     // Killed at every point with the power on, then cut during the successor's run.
@@ -233,7 +234,8 @@ fn a_node_in_its_first_seconds_survives_a_cut_at_any_point() -> Result<()> {
                 &trace,
                 observed.clone(),
                 rarity,
-                (&mut cuts, 1000 + at as u64),
+                &mut cuts,
+                1000 + at as u64,
             )?;
             failures.extend(
                 more_failures
@@ -297,7 +299,8 @@ fn every_part_of_the_discipline_that_is_left_out_is_caught() -> Result<()> {
                 &mutated,
                 Observed::default(),
                 1,
-                (&mut cuts, seed),
+                &mut cuts,
+                seed,
             )?);
         }
         writeln!(std::io::stderr(), "{mutation:?}: {} of {cuts} cuts failed", failures.len())?;
@@ -334,7 +337,7 @@ fn each_file_that_is_not_synced_is_caught() -> Result<()> {
             }
         }
         let (mut cuts, mut disk) = (0, first_disk.clone());
-        let failures = check_cuts(&mut disk, &mutated, Observed::default(), 2, (&mut cuts, 0))?;
+        let failures = check_cuts(&mut disk, &mutated, Observed::default(), 2, &mut cuts, 0)?;
         writeln!(std::io::stderr(), "{name}: {} of {cuts} cuts failed", failures.len())?;
         ensure!(failures.len() > 2, "{name} is not missed in {cuts} cuts: {failures:#?}");
     }

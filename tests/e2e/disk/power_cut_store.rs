@@ -147,13 +147,14 @@ impl Run {
         let trace = self.trace.mutated(mutation, is_acknowledgement);
         let points = trace.cut_points(mutation, is_acknowledgement);
         let cuts_per_point = (160 / points.len().max(1)).max(1) as u64;
-        self.check_points((SimulatedDisk::default(), &trace), points, cuts_per_point, summary).await
+        self.check_points(SimulatedDisk::default(), &trace, points, cuts_per_point, summary).await
     }
 
     /// Cuts the power before each of these events.
     async fn check_points(
         &self,
-        (mut disk, trace): (SimulatedDisk, &SyscallTrace),
+        mut disk: SimulatedDisk,
+        trace: &SyscallTrace,
         points: Vec<usize>,
         cuts_per_point: u64,
         summary: &mut Summary,

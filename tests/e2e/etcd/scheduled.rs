@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_init::units::etcd::client::snapshot;
 use muster_tests::ctl::output_of;
 use muster_tests::machines::in_workspace;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
+use muster_units::units::etcd::client::snapshot;
 
 /// Returns the names of the snapshots on a node's disk, in their order.
 fn saved_on(cluster: &LabCluster, name: &str) -> Result<Vec<String>> {

@@ -8,7 +8,7 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario, until};
 use muster_types::NodeId;
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
 use serde_json::{Value, json};
 
 fn voters(members: &Value) -> usize {

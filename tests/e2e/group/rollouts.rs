@@ -267,7 +267,7 @@ fn a_rollout_keeps_to_its_window_asks_its_checks_and_saves_etcd_first() {
         let copies = cluster.nodes.values().map(|node| node.host.dir().join("state"));
         let mut copies = copies.map(|state| state.join("etcd-before-rollout.snapshot"));
         let copy = copies.find(|copy| copy.exists()).context("etcd's data were not saved")?;
-        muster_init::units::etcd::client::snapshot::verify(&copy)?;
+        muster_units::units::etcd::client::snapshot::verify(&copy)?;
         Ok(())
     });
 }

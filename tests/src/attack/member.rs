@@ -23,7 +23,7 @@ use muster_transport::endpoint::{
 use muster_transport::hello;
 use muster_types::Role;
 use muster_types::wire::ALPN_NODE;
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use muster_formation::birth::BirthRecord;
-use muster_init::units::etcd::credentials::{self, CredentialPaths};
-use muster_init::units::etcd::dir::EtcdDir;
 use muster_sources::remembered;
 use muster_storage::{self, SLED, StoreIdentity};
 use muster_tests::first_seconds::{CLUSTER, member, membership, peers, record, snapshot};
 use muster_types::ClusterId;
+use muster_units::units::etcd::credentials::{self, CredentialPaths};
+use muster_units::units::etcd::dir::EtcdDir;
 use musterd::etcd::{restore, saved_snapshots};
+use musterd::machine::state_dir::StateDir;
 use musterd::startup::prepare;
-use musterd::startup::state_dir::StateDir;
 
 /// Number of epochs. Each of them writes everything again.
 const EPOCHS: u64 = 9;

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient};
-use muster_init::units::etcd::{CertificateWithKey, TrustedAuthorities};
 use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT};
+use muster_units::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient};
+use muster_units::units::etcd::{CertificateWithKey, TrustedAuthorities};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 

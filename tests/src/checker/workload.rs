@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::MemberClient;
 use muster_messages::operator::{CreateTokenRequest, ListTokensRequest, MembersRequest};
 use muster_pki::token::Token;
 use muster_services::operator::operator_client::OperatorClient;
+use muster_units::units::etcd::client::MemberClient;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;

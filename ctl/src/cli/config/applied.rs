@@ -256,8 +256,13 @@ mod tests {
     #[test]
     fn a_live_change_is_not_staged_and_a_setting_without_effect_is_no_failure() {
         let change = ConfigChange { path: "machine.nodeLabels.a".to_owned(), ..Default::default() };
-        let problems = ["has no effect: why", "the kernel has no such parameter"]
-            .map(|message| ConfigProblem { path: "a".to_owned(), message: message.to_owned() });
+        let problems = [("is idle", true), ("the kernel has no such parameter", false)].map(
+            |(message, harmless)| ConfigProblem {
+                path: "a".to_owned(),
+                message: message.to_owned(),
+                harmless,
+            },
+        );
         let reply = ApplyConfigReply {
             changes: vec![ConfigChanges { nodes: Vec::new(), changes: vec![change] }],
             problems: vec![NodeConfigStatus { problems: problems.into(), ..Default::default() }],

@@ -77,7 +77,10 @@ impl CommandError for WaitError {
 
 /// Removes the problems of settings that only have no effect on the node, and returns a line for each.
 pub(super) fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
-    let harmless = status.problems.extract_if(.., |one| one.message.starts_with("has no effect"));
+    // Version 0.1.0 sends only the words, and an exit code depends on this.
+    let harmless = status
+        .problems
+        .extract_if(.., |one| one.harmless || one.message.starts_with("has no effect"));
     harmless.map(|one| format!("{}: {}: {}", status.node, one.path, one.message)).collect()
 }
 
@@ -265,8 +268,11 @@ mod tests {
     #[test]
     fn a_pending_restart_is_no_problem_and_hides_none() {
         let view = |paths: &[&str]| {
-            let problem =
-                |path: &&str| ConfigProblem { path: (*path).to_owned(), message: "why".to_owned() };
+            let problem = |path: &&str| ConfigProblem {
+                path: (*path).to_owned(),
+                message: "why".to_owned(),
+                harmless: false,
+            };
             let status = NodeConfigStatus {
                 version: 2,
                 problems: paths.iter().map(problem).collect(),
@@ -287,8 +293,11 @@ mod tests {
     fn a_setting_without_effect_is_only_a_warning_of_a_wait() {
         let idle = "has no effect: this node runs no Kubernetes";
         for (message, warnings, state) in [(idle, 1, "applied"), ("no such file", 0, "problems")] {
-            let problems =
-                vec![ConfigProblem { path: "a".to_owned(), message: message.to_owned() }];
+            let problems = vec![ConfigProblem {
+                path: "a".to_owned(),
+                message: message.to_owned(),
+                harmless: false,
+            }];
             let mut status = NodeConfigStatus { version: 2, problems, ..Default::default() };
             assert_eq!(take_warnings(&mut status).len(), warnings);
             assert_eq!(NodeView::new(status, 2).state, state);

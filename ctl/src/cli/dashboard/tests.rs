@@ -99,7 +99,7 @@ fn failed_upgrade(workers: usize, text: &str) -> Model {
         name,
         progress: Progress::Done.into(),
         since_ms: NOW_MS - 9000,
-        failure: String::new(),
+        ..Node::default()
     };
     let mut nodes: Vec<_> = names(workers).into_iter().map(node).collect();
     let last = nodes.last_mut().unwrap();

@@ -88,7 +88,7 @@ async fn save(
     };
     let (node, stream) = opened.map_err(|error| name_target(error, target.as_deref()))?;
     let mut progress = ProgressDisplay::new();
-    let received = receive(api, stream, write, (&node, left), &mut progress).await;
+    let received = receive(api, stream, write, &node, left, &mut progress).await;
     progress.finish();
     let (bytes, sha256, source) = received?;
     let (node, revision, problem) = match source {
@@ -147,7 +147,8 @@ async fn receive(
     api: &ApiClient,
     mut stream: Streaming<EtcdSnapshotChunk>,
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
-    (node, left): (&str, &'static str),
+    node: &str,
+    left: &'static str,
     progress: &mut ProgressDisplay,
 ) -> Result<(u64, String, Option<EtcdSnapshotSource>), EtcdError> {
     let (endpoint, node) = (|| api.endpoint().to_owned(), || node.to_owned());

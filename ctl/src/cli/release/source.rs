@@ -4,11 +4,9 @@ use std::fs::File;
 use std::io::BufReader;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use muster_release::{Architecture, ArchiveReader};
 use muster_types::error::chain;
-use muster_types::text::sanitize;
 use oci_client::RegistryOperation;
 use serde_json::Value;
 
@@ -16,10 +14,8 @@ use super::error::ReleaseError;
 use super::file::ReleaseFile;
 use super::registry::{Registry, RegistryError, parse_reference};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::curl::{self, DownloadError};
 use crate::files;
-
-/// Exit code of curl if it cannot write what it has received.
-const CURL_WRITE_ERROR: i32 = 23;
 
 /// Bytes of an index or a manifest (OCI Distribution Specification).
 const MAX_MANIFEST: usize = 4 << 20;
@@ -116,22 +112,20 @@ impl ReleaseSource<'_> {
     }
 }
 
-/// curl has the user's proxies, authorities and credentials.
 fn download(url: &Path, file: &File) -> Result<(), SourceError> {
-    let options = "--fail --silent --show-error --location --netrc-optional --speed-time 60 --max-filesize 8G";
-    let output = file.try_clone().and_then(|file| {
-        Command::new("curl").args(options.split(' ')).arg(url).stdout(file).output()
-    });
-    let next = "install curl, or download the file and give its path";
-    let output = output.map_err(|error| SourceError::Download { why: error.to_string(), next })?;
-    let next = match output.status.code() {
-        Some(0) => return Ok(()),
-        Some(CURL_WRITE_ERROR) => "free some space, or set TMPDIR to another directory",
-        _ => "check the URL and the network, and repeat the command",
-    };
-    Err(SourceError::Download {
-        why: sanitize(String::from_utf8_lossy(&output.stderr).trim()),
-        next,
+    curl::download(url.as_os_str(), file).map_err(|error| {
+        let (why, next) = match error {
+            DownloadError::NoCurl(error) => {
+                (error.to_string(), "install curl, or download the file and give its path")
+            }
+            DownloadError::Write(why) => {
+                (why, "free some space, or set TMPDIR to another directory")
+            }
+            DownloadError::Transfer(why) => {
+                (why, "check the URL and the network, and repeat the command")
+            }
+        };
+        SourceError::Download { why, next }
     })
 }
 

@@ -69,6 +69,7 @@ mod tests {
 
     fn view(first: Progress, waits: &str, now: i64) -> RolloutView {
         let node = |name: &str, progress: Progress| Node {
+            undrained: false,
             name: name.to_owned(),
             progress: progress.into(),
             since_ms: 1000,

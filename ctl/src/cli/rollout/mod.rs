@@ -104,10 +104,10 @@ impl RolloutCommand {
                 return follow(None, Goal::AllNodes, api, out).await;
             }
             Self::Status(Status { watch: false }) => {
-                let mut reply = list_rollouts(api).await?;
-                let last = reply.rollouts.pop();
-                let view = RolloutView::new(last, reply.waiting_for, reply.now_ms);
-                return Ok(out.show(&view.with_conditions(reply.conditions))?);
+                let reply = list_rollouts(api).await?;
+                return Ok(
+                    out.show(&RolloutView::of_reply(reply.rollouts.last().cloned(), &reply))?
+                );
             }
             Self::List => {
                 let reply = list_rollouts(api).await?;

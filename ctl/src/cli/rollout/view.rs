@@ -26,11 +26,13 @@ pub(super) struct RolloutView {
     rollout: Option<RolloutData>,
     /// Reasons why the rollout waits.
     waiting_for: Vec<String>,
-    /// Empty from an older node, and for a rollout that is over.
+    /// Empty for a rollout that is over.
     conditions: Vec<ConditionView>,
     /// Only in the plan of an upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     changes: Option<Vec<ComponentChange>>,
+    #[serde(skip)]
+    lacks_majority: bool,
     #[serde(skip)]
     now: i64,
 }
@@ -52,7 +54,7 @@ struct RolloutData {
     #[serde(skip)]
     stage: Stage,
     #[serde(skip)]
-    is_rollback: bool,
+    kind: Option<Kind>,
 }
 
 #[derive(Debug, Serialize)]
@@ -62,21 +64,30 @@ struct NodeData {
     progress: String,
     failure: Option<String>,
     #[serde(skip)]
+    is_undrained: bool,
+    #[serde(skip)]
     since: i64,
 }
 
 impl From<Node> for NodeData {
     fn from(node: Node) -> Self {
         let progress = Progress::word_of(node.progress);
-        Self { name: node.name, progress, failure: non_empty(node.failure), since: node.since_ms }
+        Self {
+            name: node.name,
+            progress,
+            failure: non_empty(node.failure),
+            is_undrained: node.undrained,
+            since: node.since_ms,
+        }
     }
 }
 
 impl From<Rollout> for RolloutData {
     fn from(rollout: Rollout) -> Self {
-        let (stage, is_rollback) = (rollout.stage(), is_rollback(&rollout));
+        let stage = rollout.stage();
         let Rollout { id, disruption, created_ms, created_by, phase, reason, nodes, .. } = rollout;
-        let action = match disruption.and_then(|disruption| disruption.kind) {
+        let kind = disruption.and_then(|disruption| disruption.kind);
+        let action = match kind.clone() {
             Some(Kind::RestartNode(_)) => "restart musterd".to_owned(),
             Some(Kind::RestartUnit(restart)) => format!("restart {}", restart.unit),
             Some(Kind::Upgrade(upgrade)) if rollout.stage == 0 => {
@@ -126,7 +137,7 @@ impl From<Rollout> for RolloutData {
             started_at: rfc3339(created_ms),
             nodes: nodes.into_iter().map(NodeData::from).collect(),
             stage,
-            is_rollback,
+            kind,
         }
     }
 }
@@ -149,13 +160,14 @@ impl RolloutData {
     /// Describes the stages of an upgrade: those of a plan, those that are over, or the result of an abort.
     fn stage_note(&self) -> &'static str {
         let phase = if self.id.is_some() { self.phase.as_str() } else { "planned" };
+        let is_rollback = matches!(self.kind, Some(Kind::Rollback(_)));
         match (phase, self.stage) {
             (_, Stage::Unspecified) | ("finished", _) => "",
-            ("aborted", _) if self.is_rollback => {
+            ("aborted", _) if is_rollback => {
                 "\nThe versions of Kubernetes may be mixed now; `musterctl kubernetes status` shows them.\n\
                  To go on, run `musterctl rollback` again. To undo it, run the last `musterctl upgrade` again."
             }
-            _ if self.is_rollback => {
+            _ if is_rollback => {
                 "\nThe control plane passes three stages: kubelets, controllers, API servers. The table shows one of them."
             }
             ("planned", Stage::ApiServers) => {
@@ -183,26 +195,20 @@ impl RolloutData {
     }
 
     /// Names the worst node and the next command, if a person may have to act.
-    fn advice(&self, waiting_for: &[String]) -> Option<String> {
+    fn advice(&self, lacks_majority: bool) -> Option<String> {
         self.id?;
         let worst = self.nodes.iter().filter(|node| Some(&node.progress) == self.status.as_ref());
         // Of several, the last one has caused the pause.
-        let NodeData { name, progress, failure, .. } = worst.max_by_key(|node| node.since)?;
-        let is_silent =
-            |node: &&NodeData| waiting_for.contains(&format!("{} does not answer", node.name));
-        let lacks_majority =
-            waiting_for.iter().any(|reason| reason.ends_with("which is no majority"));
+        let NodeData { name, progress, is_undrained, .. } = worst.max_by_key(|node| node.since)?;
         let next = match (self.phase.as_str(), progress.as_str()) {
-            ("paused", "failed")
-                if failure.as_ref().is_some_and(|why| why.starts_with("it was not drained")) =>
-            {
+            ("paused", "failed") if *is_undrained => {
                 let advice = "let its pods leave (kubectl get pdb -A); then musterctl rollout retry, or abort";
                 return Some(format!("\ntry: {advice}"));
             }
             ("paused", "failed") => format!(
                 "logs musterd -n {name}; then musterctl rollout retry, or abort; resume goes on with the other nodes"
             ),
-            ("paused", "disrupted") if self.action == "shut down" => format!(
+            ("paused", "disrupted") if matches!(self.kind, Some(Kind::Shutdown(_))) => format!(
                 "logs musterd -n {name}, for its drain and its driver; then musterctl rollout resume, or abort --force to free its slot"
             ),
             ("paused" | "aborted", "disrupted") if lacks_majority => format!(
@@ -214,22 +220,10 @@ impl RolloutData {
             ("paused", _) => {
                 return Some("\ntry: musterctl rollout resume, skip NAME or abort".to_owned());
             }
-            ("running", "waiting")
-                if lacks_majority && !self.nodes.iter().any(|node| is_silent(&node)) =>
-            {
-                let advice = "with one or two control-plane nodes, musterctl rollout abort; then the same with --allow-outage";
-                return Some(format!("\ntry: {advice}"));
-            }
-            ("running", "waiting") => {
-                let silent = &self.nodes.iter().find(is_silent)?.name;
-                return Some(format!(
-                    "\ntry: musterctl describe {silent}, or musterctl rollout skip {silent}"
-                ));
-            }
             (_, "failed" | "abandoned") | ("aborted", "disrupted") => format!("status -n {name}"),
             _ => return None,
         };
-        let is_on_trial = progress == "disrupted" && self.action.starts_with("upgrade to");
+        let is_on_trial = progress == "disrupted" && matches!(self.kind, Some(Kind::Upgrade(_)));
         let fallback =
             " Unless it is accepted, it falls back by itself, a minute or more after --deadline.";
         let fallback = if is_on_trial { fallback } else { "" };
@@ -244,9 +238,7 @@ pub(super) fn last_change(rollout: &Rollout) -> i64 {
 
 /// Returns the sentences of `rollout status` about the last rollout.
 pub(crate) fn explain_last(reply: &ListRolloutsReply) -> String {
-    let view =
-        RolloutView::new(reply.rollouts.last().cloned(), reply.waiting_for.clone(), reply.now_ms);
-    view.with_conditions(reply.conditions.clone()).prose()
+    RolloutView::of_reply(reply.rollouts.last().cloned(), reply).prose()
 }
 
 impl RolloutView {
@@ -257,7 +249,20 @@ impl RolloutView {
             waiting_for,
             conditions: Vec::new(),
             changes: None,
+            lacks_majority: false,
             now,
+        }
+    }
+
+    /// Shows a rollout of a reply. The reply's reasons concern only its last one.
+    pub(super) fn of_reply(rollout: Option<Rollout>, reply: &ListRolloutsReply) -> Self {
+        if rollout.as_ref() != reply.rollouts.last() {
+            return Self::new(rollout, Vec::new(), reply.now_ms);
+        }
+        let view = Self::new(rollout, reply.waiting_for.clone(), reply.now_ms);
+        Self {
+            lacks_majority: reply.lacks_majority,
+            ..view.with_conditions(reply.conditions.clone())
         }
     }
 
@@ -273,7 +278,7 @@ impl RolloutView {
     pub(super) fn events(&self) -> Vec<String> {
         let mut nodes: Vec<_> = self.rollout.iter().flat_map(|rollout| &rollout.nodes).collect();
         nodes.sort_by_key(|node| node.since);
-        let line = |NodeData { name, progress, failure, since }: &NodeData| {
+        let line = |NodeData { name, progress, failure, since, .. }: &NodeData| {
             let time = or_dash(rfc3339(*since).unwrap_or_default());
             let failure = failure.as_ref().map_or_else(String::new, |why| format!(": {why}"));
             format!("{time} {name} {progress}{failure}").replace('\n', " ")
@@ -323,9 +328,7 @@ impl Render for RolloutView {
             text.push_str(&reasons.join("; "));
         }
         text.extend(lines.iter().flat_map(|line| ["\n", line]));
-        // For a running rollout, the conditions have the next command. An older node sends none.
-        let is_explained = phase == "running" && !self.conditions.is_empty();
-        text.extend(rollout.advice(if is_explained { &[] } else { &self.waiting_for }));
+        text.extend(rollout.advice(self.lacks_majority));
         text
     }
 }

@@ -90,8 +90,8 @@ pub(super) async fn follow(
             }
             reply => reply?,
         };
-        let ListRolloutsReply { rollouts, mut waiting_for, now_ms, switched_off, mut conditions } =
-            reply;
+        let reply = reply;
+        let ListRolloutsReply { rollouts, switched_off, .. } = &reply;
         failing_since = None;
         first = first.or_else(|| rollouts.last().cloned());
         let last = first.as_ref().and_then(|first| find(&rollouts, first)).cloned();
@@ -99,16 +99,12 @@ pub(super) async fn follow(
         if let (None, Some(started)) = (&last, &started) {
             return Err(RolloutError::Unlisted { id: started.id }.into());
         }
-        if last.as_ref() != rollouts.last() {
-            waiting_for.clear();
-            conditions.clear();
-        }
-        let is_off = last.as_ref().is_some_and(|rollout| is_switched_off(rollout, &switched_off));
+        let is_off = last.as_ref().is_some_and(|rollout| is_switched_off(rollout, switched_off));
         silent_looks = if is_off { silent_looks + 1 } else { 0 };
         let watched = last.as_ref().filter(|_| silent_looks < SILENT_LOOKS);
         let end = watched.map_or(Some(Ok(())), |rollout| end(rollout, goal));
         out.begin_repetition();
-        let view = RolloutView::new(last, waiting_for, now_ms).with_conditions(conditions);
+        let view = RolloutView::of_reply(last, &reply);
         if out.can_replace() {
             out.show_before_verdict(&view)?;
         } else if let Some(changes) = filter.changes(&view) {

@@ -81,7 +81,7 @@ impl Start {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        control(api, out, "start the unit", (self.unit, Action::Start), None).await
+        control(api, out, "start the unit", self.unit, Action::Start, None).await
     }
 }
 
@@ -110,7 +110,7 @@ impl Stop {
             stated = Some(loss);
         }
         allow_turns(api, limit, what).await?;
-        control(api, out, what, (self.unit, Action::Stop), stated).await
+        control(api, out, what, self.unit, Action::Stop, stated).await
     }
 }
 
@@ -139,7 +139,7 @@ impl Restart {
             None => {}
         }
         allow_turns(api, limit, what).await?;
-        control(api, out, what, (self.unit, Action::Restart), loss).await
+        control(api, out, what, self.unit, Action::Restart, loss).await
     }
 }
 
@@ -166,7 +166,8 @@ async fn control(
     api: &mut ApiClient,
     out: &mut Printer<'_>,
     what: &'static str,
-    (unit, action): (String, Action),
+    unit: String,
+    action: Action,
     accepted: Option<EtcdLoss>,
 ) -> Result<(), CommandFailure> {
     let keep_majority_without = accepted.map(|loss| loss.nodes_unless_outage()).unwrap_or_default();

@@ -44,7 +44,8 @@ impl ImageOptions {
     pub(super) async fn run(
         self,
         image: &Path,
-        (upgrade, start): (ToRelease, Start),
+        upgrade: ToRelease,
+        start: Start,
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {

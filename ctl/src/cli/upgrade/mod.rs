@@ -150,7 +150,7 @@ impl Upgrade {
         match self.command {
             Some(UpgradeCommand::Finish(finish)) => finish.run(api, out).await,
             None if let Some(image) = &self.image => {
-                Box::pin(self.image_options.run(image, (upgrade, start), api, out)).await
+                Box::pin(self.image_options.run(image, upgrade, start, api, out)).await
             }
             None if let Some(os) = self.os.clone() => {
                 start.run(Kind::Reboot(Reboot { os }), api, out).await

@@ -183,7 +183,7 @@ impl Operator for ScriptedOperator {
         {
             checks.push(check("members", false, &format!("2 members: {NOT_ASKED}")));
         }
-        Ok(Response::new(HealthReply { checks, failure_tolerance: None }))
+        Ok(Response::new(HealthReply { checks, ..HealthReply::default() }))
     }
 
     async fn remove_node(

@@ -39,11 +39,11 @@ pub use own_token::{TokenValidityCache, token_validity};
 pub use redirect::redirect_for;
 pub use rejections::{audit, rejection_queue};
 
-use crate::health::node_status::NodeStatusProvider;
-use crate::health::status::{self, StatusReader, StatusWriter};
-use crate::membership::convert;
+use crate::machine::convert;
 use crate::process::{clock, clock_control};
 use crate::raft::RaftGroup;
+use crate::status::LocalNode;
+use crate::status::{self, StatusReader, StatusWriter};
 use muster_state::{ClusterState, PowerAction, TokenStatus, view};
 
 use crate::process::version::VERSION;
@@ -52,7 +52,7 @@ use crate::process::version::VERSION;
 #[derive(Debug)]
 pub struct HelloService {
     /// Status provider of this node.
-    pub node_status: Arc<NodeStatusProvider>,
+    pub node: Arc<LocalNode>,
     /// Publishes the meetings with other clusters.
     pub status: StatusWriter,
     /// The token of this node's own configuration.
@@ -108,7 +108,7 @@ impl HelloService {
     }
 
     fn status(&self) -> &StatusReader {
-        &self.node_status.status
+        &self.node.status
     }
 
     /// Returns true if this member has not received the cluster's authorities yet.
@@ -121,14 +121,14 @@ impl HelloService {
         let cluster = self.status().get(|node| node.cluster);
         let cluster_id = cluster.map(ClusterId::to_vec).unwrap_or_default();
         Candidate {
-            name: self.node_status.name.to_string(),
-            role: NodeRole::from(self.node_status.role).into(),
+            name: self.node.name.to_string(),
+            role: NodeRole::from(self.node.role).into(),
             addresses: address_strings(&self.status().addresses().borrow()),
             version: VERSION.to_owned(),
             state: candidate::State::Member.into(),
             cluster_id,
             birth_fields: self.birth_fields.clone().into_iter().collect(),
-            waiting_for: self.node_status.waiting_for().unwrap_or_default(),
+            waiting_for: self.node.waiting_for().unwrap_or_default(),
             ..Default::default()
         }
     }
@@ -136,7 +136,7 @@ impl HelloService {
     fn own_candidate(&self) -> Candidate {
         match (self.stage(), &self.formation) {
             (HelloStage::Forming, Some(formation)) => Candidate {
-                waiting_for: self.node_status.waiting_for().unwrap_or_default(),
+                waiting_for: self.node.waiting_for().unwrap_or_default(),
                 ..formation.candidate().borrow().clone()
             },
             _ => self.member_candidate(),
@@ -235,7 +235,7 @@ impl HelloHandler for HelloService {
                 let known = state.provable_token(token, &caller.node_id, now);
                 known.map(|token| token.verifier.clone())
             }
-            HelloStage::Other => match (self.node_status.role, self.status().cluster_view()) {
+            HelloStage::Other => match (self.node.role, self.status().cluster_view()) {
                 // Only at genesis is the founding token the only one. A node that has a certificate
                 // is starting or lagging behind, so it does not know which tokens were revoked.
                 (Role::ControlPlane, _) => own().filter(|_| self.is_at_genesis()),

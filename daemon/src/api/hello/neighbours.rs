@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::api::hello::HelloService;
-use crate::health::status::{OtherClusterContact, StatusReader};
 use crate::process::clock;
 use crate::raft::RaftGroup;
+use crate::status::{OtherClusterContact, StatusReader};
 use muster_state::command::RecordAudit;
 use muster_state::{AuditAction, Command};
 

@@ -13,7 +13,7 @@ use muster_types::NodeId;
 use rand::seq::SliceRandom as _;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::debug;
 
 use super::{HelloService, recent_state};
@@ -69,7 +69,7 @@ impl HelloService {
             validity_only: true,
             ..CheckProofRequest::default()
         };
-        match NodeClient::new(self.node_status.endpoint.channel(node)).check_proof(request).await {
+        match NodeClient::new(self.node.endpoint.channel(node)).check_proof(request).await {
             Ok(reply) => Some(!reply.into_inner().refused),
             Err(status) => {
                 debug!(%node, %status, "cannot have the token confirmed");

@@ -33,7 +33,7 @@ impl HelloService {
         transcript: &ProofTranscript,
         proof: &[u8],
     ) -> Option<ProveReply> {
-        let is_worker = self.node_status.role == Role::Worker;
+        let is_worker = self.node.role == Role::Worker;
         if !is_worker || !matches!(self.stage(), HelloStage::Other) {
             return None;
         }
@@ -50,7 +50,7 @@ impl HelloService {
                 dialer: transcript.dialer.to_vec(),
                 validity_only: false,
             };
-            let mut client = NodeClient::new(self.node_status.endpoint.channel(node));
+            let mut client = NodeClient::new(self.node.endpoint.channel(node));
             match timeout(ANSWER_TIMEOUT, client.check_proof(request)).await {
                 Ok(Ok(reply)) => return Some(reply.into_inner()),
                 Ok(Err(status)) if status.code() == Code::NotFound => return None,

@@ -14,8 +14,8 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::health::status::StatusReader;
 use crate::raft::RaftGroup;
+use crate::status::StatusReader;
 use muster_state::command::{AdmitMember, AuditActor, RecordAudit};
 use muster_state::{AuditAction, AuditEntry, ClusterState, Command, CommandRefusal};
 

@@ -13,7 +13,7 @@ use muster_types::{NodeId, PublicKey};
 use tracing::{debug, warn};
 
 use super::{HelloService, HelloStage};
-use crate::membership::convert;
+use crate::machine::convert;
 use crate::process::clock;
 use muster_state::TokenStatus;
 

@@ -15,12 +15,12 @@ use openraft::Vote;
 use prost::Message as _;
 
 use crate::api::hello::redirect_for;
-use crate::health::status::StatusWriter;
-use crate::machine::unit_orders::UnitOrders;
+use crate::disruption::DisruptionExecutor;
+use crate::disruption::order::Order;
 use crate::raft::codec::{SnapshotHeader, decode, encode};
 use crate::releases::NodeReleases;
-use crate::rollout::disruptions::DisruptionExecutor;
-use crate::startup::node_paths::NodePaths;
+use crate::status::StatusWriter;
+use crate::status::unit_orders::UnitOrders;
 use muster_state::fixtures::{TestReplica, id};
 use muster_state::{ClusterState, Command, CommandOutcome, EtcdReport, ObservedEvent};
 
@@ -120,10 +120,10 @@ fn node_request() {
 fn disrupted(disrupt: DisruptRequest) {
     let (status, path) = (StatusWriter::new(None, Vec::new()).reader(), Path::new("unused"));
     let (disruptions, restart) =
-        DisruptionExecutor::new(NodePaths::default(), NodeReleases::new(path));
+        DisruptionExecutor::new(std::sync::Arc::default(), NodeReleases::new(path));
     // An upgrade or a reboot needs a runtime.
     let order = DisruptRequest { release: Vec::new(), action: None, by_updater: false, ..disrupt };
     let is_own = order.instance == disruptions.instance;
-    disruptions.disrupt(&order, &status, &UnitOrders::default(), true).now_or_never();
+    disruptions.disrupt(&Order::from(&order), &status, &UnitOrders::default(), true).now_or_never();
     assert!(!*restart.borrow() || is_own, "another instance was restarted");
 }

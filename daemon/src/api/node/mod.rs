@@ -41,14 +41,15 @@ use tonic::{Request, Response, Status, Streaming};
 use view_stream::{ViewCache, Watcher, while_in_group};
 
 use super::hello::{redirect_for, token_validity};
-use crate::health::node_status::NodeStatusProvider;
+use crate::api::local::NodeCalls;
+use crate::disruption::participant::Participant;
 use crate::kubernetes::policy_pods;
-use crate::machine::calls::NodeCalls;
 use crate::process::clock;
 use crate::raft::codec::{decode, encode};
 use crate::raft::grpc_status::unavailable;
 use crate::raft::{AppliedCommand, LocalRaftError, RaftGroup, encode_evidence};
 use crate::rollout::slot_request;
+use crate::status::LocalNode;
 use muster_state::command::{MemberReport, RecordEvent};
 use muster_state::{Command, EtcdReport, ObservedEvent};
 use muster_storage::MAX_SNAPSHOT;
@@ -87,7 +88,8 @@ type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// The service. A worker has no Raft group and answers only `Forward`.
 #[derive(Debug, Clone)]
 pub struct NodeService {
-    node_status: Arc<NodeStatusProvider>,
+    node: Arc<LocalNode>,
+    participant: Arc<Participant>,
     node_calls: Arc<NodeCalls>,
     /// Allows one incoming snapshot at a time: each may have [`MAX_SNAPSHOT`] bytes.
     snapshot_permit: Arc<Semaphore>,
@@ -100,7 +102,8 @@ impl NodeService {
     /// Creates the service.
     pub fn new(node_calls: Arc<NodeCalls>) -> Self {
         Self {
-            node_status: Arc::clone(&node_calls.status),
+            node: Arc::clone(&node_calls.node),
+            participant: Arc::clone(&node_calls.participant),
             node_calls,
             snapshot_permit: Arc::new(Semaphore::new(1)),
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
@@ -117,10 +120,10 @@ impl NodeService {
     /// Waits for that, so that the first vote request need not be repeated.
     async fn group(&self) -> Result<RaftGroup, Status> {
         let none = || Status::unavailable("this node does not run Raft; call a control-plane node");
-        if self.node_status.role == Role::Worker {
+        if self.node.role == Role::Worker {
             return Err(none());
         }
-        let mut status = self.node_status.status.clone();
+        let mut status = self.node.status.clone();
         let started = timeout(RAFT_START_TIMEOUT, status.wait_for_group()).await;
         started.ok().flatten().ok_or_else(none)
     }
@@ -128,7 +131,7 @@ impl NodeService {
     /// Rejects an operator whose role may not make the call. A worker has no list of operators: there
     /// the control-plane node that forwards has checked it.
     fn check_role(&self, operator: &OperatorKey, method: &str) -> Result<(), Status> {
-        match (self.node_status.status.group(), self.node_status.role) {
+        match (self.node.status.group(), self.node.role) {
             (Some(group), _) => super::operator::check_forwarded(&group, operator, method),
             (None, Role::Worker) => Ok(()),
             (None, Role::ControlPlane) => {
@@ -140,13 +143,7 @@ impl NodeService {
     /// Returns the role of the calling member.
     fn role_of<T>(&self, request: &Request<T>) -> Result<Role, Status> {
         let node = RpcCaller::of(request)?.node_id;
-        Ok(self
-            .node_status
-            .trust
-            .borrow()
-            .directory
-            .get(&node)
-            .map_or(Role::Worker, |peer| peer.role))
+        Ok(self.node.trust.borrow().directory.get(&node).map_or(Role::Worker, |peer| peer.role))
     }
 
     /// Rejects a call of a member that sends too many.
@@ -297,9 +294,10 @@ impl Node for NodeService {
             config_version,
         } = request.into_inner();
         if instance != 0 {
-            let number = self.node_status.instances.record(
+            let number = self.node.instances.record(
                 node,
-                (instance, received),
+                instance,
+                received,
                 remote,
                 Instant::now().into_std(),
             );
@@ -403,7 +401,7 @@ impl Node for NodeService {
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthReply>, Status> {
         RpcCaller::of(&request)?.require_control_plane()?;
-        Ok(Response::new(self.node_calls.stable_health(request.get_ref()).await))
+        Ok(Response::new(self.participant.stable_health(request.get_ref()).await))
     }
 
     async fn disrupt(
@@ -412,7 +410,7 @@ impl Node for NodeService {
     ) -> Result<Response<DisruptReply>, Status> {
         RpcCaller::of(&request)?.require_control_plane()?;
         let request = request.into_inner();
-        if let Some(group) = self.node_status.status.group() {
+        if let Some(group) = self.node.status.group() {
             // A leader that was replaced may not know that the slot is free.
             let state = group.catch_up().await.map_err(|error| unavailable(&error))?;
             if !state.holds_slot(&group.me(), LogIndex(request.rollout)) {
@@ -421,7 +419,7 @@ impl Node for NodeService {
                 ));
             }
         }
-        Ok(Response::new(self.node_calls.disrupt(&request).await))
+        Ok(Response::new(self.participant.disrupt(&request).await))
     }
 
     async fn request_slot(
@@ -431,7 +429,7 @@ impl Node for NodeService {
         let node = RpcCaller::of(&request)?.node_id;
         self.limit_rate(node, LimitedCall::RequestSlot)?;
         let group = self.group().await?;
-        let answer = slot_request::answer(&group, &self.node_calls, node, request.into_inner());
+        let answer = slot_request::answer(&group, &self.participant, node, request.into_inner());
         Box::pin(answer).await.map(Response::new)
     }
 
@@ -456,7 +454,7 @@ impl Node for NodeService {
             .stream_limiter
             .try_acquire(node)
             .ok_or_else(|| Status::resource_exhausted("too many watch streams of this member"))?;
-        let pods = self.node_status.status.get(|own| own.kubernetes.pod_feed.subscribe());
+        let pods = self.node.status.get(|own| own.kubernetes.pod_feed.subscribe());
         let pods = pods.ok_or_else(|| {
             Status::unavailable("the control plane cannot read them from the API")
         })?;
@@ -490,7 +488,7 @@ impl Node for NodeService {
         if request.validity_only {
             return token_validity(&group, &request.token_id).await.map(Response::new);
         }
-        let trust = Arc::clone(&self.node_status.trust.borrow());
+        let trust = Arc::clone(&self.node.trust.borrow());
         let answer = redirect_for(&group.state(), &trust, worker, &request);
         answer.map(Response::new).ok_or_else(|| Status::not_found(""))
     }
@@ -500,7 +498,7 @@ impl Node for NodeService {
         request: Request<DescribeReleaseRequest>,
     ) -> Result<Response<DescribeReleaseReply>, Status> {
         let caller = self.role_of(&request)?;
-        releases::describe(&self.node_calls.releases, caller, &request.into_inner())
+        releases::describe(&self.participant.releases, caller, &request.into_inner())
             .map(Response::new)
     }
 
@@ -509,7 +507,7 @@ impl Node for NodeService {
         request: Request<FetchReleaseChunkRequest>,
     ) -> Result<Response<FetchReleaseChunkReply>, Status> {
         let caller = self.role_of(&request)?;
-        releases::fetch(&self.node_calls.releases, caller, request.into_inner())
+        releases::fetch(&self.participant.releases, caller, request.into_inner())
             .await
             .map(Response::new)
     }

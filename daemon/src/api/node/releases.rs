@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use muster_init::releases::StoredRelease;
 use muster_messages::node::{
     DescribeReleaseReply, DescribeReleaseRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
 };
 use muster_release::Digest;
 use muster_types::Role;
 use muster_types::limits::MAX_WANTED_CHUNKS;
+use muster_units::releases::StoredRelease;
 use tokio::time::Instant;
 use tonic::Status;
 

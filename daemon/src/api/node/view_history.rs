@@ -76,7 +76,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::membership::convert::{decode_view, directory};
+    use crate::machine::convert::{decode_view, directory};
 
     /// A view of these members, each with a port.
     fn view(members: impl IntoIterator<Item = (usize, u16)>) -> ClusterView {

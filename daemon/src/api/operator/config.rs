@@ -21,6 +21,7 @@ use tonic::Status;
 
 use super::context::{CallContext, refusal_status};
 use super::{OperatorContext, config_losses, floating_check};
+use crate::config::agreed;
 use crate::kubernetes::dns_loops;
 
 /// Time limit for all nodes to check a dry run, and the number that is asked at a time.
@@ -119,12 +120,12 @@ impl OperatorContext {
         let after = parse_new(&state, &apply.files)?;
         let nodes: Vec<_> = state.members().map(|m| (m.name.clone(), m.role)).collect();
         // The files of an older version may have fields that this one no longer knows.
-        let old = ClusterConfig::parse(&before.files).unwrap_or_default();
+        let old = agreed::of_state(&state).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
         after.check_additions(&old, network).map_err(Status::invalid_argument)?;
         check_blanks(&state, &apply.files, &after.new_blanks(&old))?;
         self.check_uploads(&old, &after)?;
-        let manifests = [&old, &after].map(ClusterConfig::manifests);
+        let manifests = [&*old, &after].map(ClusterConfig::manifests);
         let comparison = tokio::task::spawn_blocking(move || {
             (changes(&old, &after, &nodes), after.unused_patches(&nodes))
         });
@@ -178,7 +179,7 @@ impl OperatorContext {
             dns_loops::verdict(answers.clone())?;
             Box::pin(self.keep_new_problems(caller, &mut answers)).await?;
         }
-        let store = self.node_calls.releases.store().clone();
+        let store = self.participant.releases.store().clone();
         let compare = move || config_losses::of_manifests(&before, &after, &store);
         let manifests = tokio::task::spawn_blocking(compare).await;
         let manifests = manifests.map_err(|error| Status::internal(error.to_string()))?;
@@ -401,6 +402,7 @@ fn without_kubernetes(groups: &[wire::ConfigChanges]) -> Vec<wire::NodeConfigSta
             .map(|change| wire::ConfigProblem {
                 path: change.path.clone(),
                 message: message.to_owned(),
+                harmless: true,
             })
             .collect();
         let node = group.nodes.first().filter(|_| !problems.is_empty())?.clone();
@@ -547,7 +549,7 @@ mod tests {
             ("kube-proxy --metrics-port", false),
             ("machine.files", false),
         ] {
-            let problem = wire::ConfigProblem { path: path.to_owned(), message: String::new() };
+            let problem = wire::ConfigProblem { path: path.to_owned(), ..Default::default() };
             let node = wire::NodeConfigStatus { problems: vec![problem], ..Default::default() };
             assert_eq!(flag_refusal(&["kubelet"], &node).is_some(), is_refused, "{path}");
         }
@@ -562,7 +564,7 @@ mod tests {
             ..Default::default()
         };
         let with_problem = |path: &str| wire::NodeConfigStatus {
-            problems: vec![wire::ConfigProblem { path: path.to_owned(), message: String::new() }],
+            problems: vec![wire::ConfigProblem { path: path.to_owned(), ..Default::default() }],
             ..Default::default()
         };
         let verdict = |path| flag_verdict(&["kubelet"], vec![slow.clone(), with_problem(path)]);

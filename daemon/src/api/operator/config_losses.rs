@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_config::{HostConfig, Manifest};
-use muster_init::releases::ReleaseStore;
 use muster_kubernetes::manifests::KEPT_KINDS;
 use muster_messages::operator as wire;
 use muster_types::kubernetes::ObjectName;
+use muster_units::releases::ReleaseStore;
 
 use crate::kubernetes::manifest_files;
 
@@ -117,10 +117,7 @@ mod tests {
             losses.map(|loss| (loss.deleted.join(", "), loss.is_replaced)).next()
         };
         let renamed = ["v1 Namespace n", "v1 Secret s default", "apps/v1 Deployment d"];
-        assert_eq!(
-            lost(&[manifest("a", &renamed[..1]), manifest("b", &renamed[1..])]),
-            &no_uploads()
-        );
+        assert_eq!(lost(&[manifest("a", &renamed[..1]), manifest("b", &renamed[1..])]), None);
         assert_eq!(
             lost(&[manifest("a", &renamed[1..2])]),
             Some(("Deployment d".to_owned(), false))

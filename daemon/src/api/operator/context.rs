@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_gossip::LivenessView;
-use muster_transport::endpoint::Endpoint;
 use muster_types::wire::NOT_BEGUN_METADATA;
 use muster_types::{NodeId, OperatorKey};
 use tokio::sync::watch;
@@ -13,14 +12,17 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use crate::api::local::NodeCalls;
 use crate::audit::deferred::DeferredAudit;
-use crate::etcd::clients::{CreateEtcdClientError, EtcdClients};
+use crate::disruption::participant::Participant;
 use crate::etcd::comparison::EtcdDataComparison;
 use crate::health::running_releases::RunningReleases;
-use crate::machine::calls::NodeCalls;
+use crate::metrics::api_calls::ApiCallMetrics;
+use crate::pki::etcd_clients::{CreateEtcdClientError, EtcdClients};
 use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
 use crate::raft::grpc_status::unavailable;
+use crate::status::LocalNode;
 use muster_state::command::RequestId;
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, OPERATOR_CHANGES,
@@ -34,9 +36,12 @@ pub(super) const AUDITED_METADATA: &str = "muster-audited";
 #[derive(Debug)]
 pub struct OperatorContext {
     pub(super) group: RaftGroup,
+    pub(super) node: Arc<LocalNode>,
+    pub(super) participant: Arc<Participant>,
     pub(super) node_calls: Arc<NodeCalls>,
+    /// The calls that this API has answered.
+    pub(super) api_calls: ApiCallMetrics,
     liveness: watch::Receiver<LivenessView>,
-    pub(super) endpoint: Endpoint,
     etcd: Mutex<EtcdClients>,
     pub(super) etcd_comparison: EtcdDataComparison,
     pub(super) deferred_audit: DeferredAudit,
@@ -75,19 +80,21 @@ impl CallContext {
 }
 
 impl OperatorContext {
-    pub fn new(
+    pub(crate) fn new(
         group: RaftGroup,
-        endpoint: Endpoint,
         node_calls: Arc<NodeCalls>,
+        api_calls: ApiCallMetrics,
         liveness: watch::Receiver<LivenessView>,
     ) -> Self {
-        let deferred_audit = DeferredAudit::in_state_dir(&node_calls.disruptions.paths.state_dir);
+        let deferred_audit = DeferredAudit::in_state_dir(&node_calls.node.paths.state_dir);
         let (etcd, etcd_comparison, running_releases) = Default::default();
         Self {
             group,
+            node: Arc::clone(&node_calls.node),
+            participant: Arc::clone(&node_calls.participant),
             node_calls,
+            api_calls,
             liveness,
-            endpoint,
             etcd,
             etcd_comparison,
             deferred_audit,

@@ -1,10 +1,10 @@
 //! The operator call that defragments a member of etcd. The member serves nothing meanwhile.
 
-use muster_init::units::etcd::client::{CallErrorKind, MemberClient};
 use muster_messages::operator as wire;
 use muster_state::AuditAction;
 use muster_state::rollout::SlotOperation;
 use muster_types::NodeId;
+use muster_units::units::etcd::client::{CallErrorKind, MemberClient};
 use tonic::Status;
 
 use super::OperatorContext;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use muster_init::units::etcd::client::{EtcdClient, MemberClient, snapshot};
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, CertificateProfile};
 use muster_services::BoxStream;
@@ -13,15 +12,16 @@ use muster_state::etcd::EtcdMemberPhase;
 use muster_state::rotation::RotatedKey;
 use muster_types::etcd::{EtcdMember, EtcdMemberId, url};
 use muster_types::{NodeId, Role, UnixMillis};
+use muster_units::units::etcd::client::{EtcdClient, MemberClient, snapshot};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, not_begun};
 use crate::etcd::alarms;
-use crate::etcd::clients as etcd_clients;
 use crate::etcd::member_status::{call_status, own_status};
 use crate::etcd::snapshot_source;
+use crate::pki::etcd_clients;
 use crate::process::clock;
 use muster_state::{AuditAction, ClusterState};
 use muster_types::error::chain;

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
 use crate::etcd::live_restore::check::{UnfitBackup, check_origin, check_readable};
-use crate::membership::convert;
+use crate::machine::convert;
 
 /// Time limit for the source to store a chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(45);

@@ -1,10 +1,10 @@
 //! The programs that an upgrade brings, and the consent to a minor version of etcd from which there is no way back.
 
-use muster_init::units::ProgramVersion;
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_state::command::StartRollout;
 use muster_state::rollout::Disruption;
+use muster_units::units::ProgramVersion;
 use tonic::Status;
 
 use super::OperatorContext;
@@ -17,7 +17,7 @@ impl OperatorContext {
         upgrade: &wire::disruption::Upgrade,
     ) -> Result<Vec<wire::ReleasedProgram>, Status> {
         let Disruption::Upgrade { release } = &plan.disruption else { return Ok(Vec::new()) };
-        let releases = &self.node_calls.releases;
+        let releases = &self.participant.releases;
         let stored = releases.store().get(release).ok_or_else(|| {
             Status::unavailable(
                 "this node does not have the release yet; see `musterctl release list`",

@@ -53,7 +53,7 @@ impl OperatorContext {
         if state.kubernetes().is_none() {
             return Ok(level_changes::of_level_6(None, &older_workers(state)));
         }
-        let specs = self.node_calls.status.status.get(|node| node.kubernetes.specs.clone());
+        let specs = self.node.status.get(|node| node.kubernetes.specs.clone());
         let specs =
             specs.ok_or_else(|| unreadable("it has not started on the node that answers"))?;
         let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::OperatorContext;
 use super::arguments::WithArguments as _;
 use super::context::CallContext;
-use crate::machine::calls::ReplyStream;
+use crate::api::local::ReplyStream;
 
 /// Time limit for a node to answer a call about itself, or to begin a stream.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -100,7 +100,7 @@ impl OperatorContext {
         if node == self.group.me() {
             return self.node_calls.call(call.as_str(), &request).await;
         }
-        let mut client = NodeClient::new(self.endpoint.operator_channel(node))
+        let mut client = NodeClient::new(self.node.endpoint.operator_channel(node))
             .max_decoding_message_size(MAX_MESSAGE);
         let method = call.as_str().to_owned();
         let forward = ForwardRequest { method, request, operator: caller.as_bytes().to_vec() };

@@ -15,9 +15,9 @@ use tonic::Status;
 use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
-use crate::etcd::clients;
 use crate::health::inputs::{HealthInputs, HealthProbes, InputCost};
 use crate::health::{conditions, local_inputs};
+use crate::pki::etcd_clients as clients;
 use crate::rollout::convergence;
 use crate::rollout::observer::{RolloutObserver, relevant};
 
@@ -57,7 +57,8 @@ impl OperatorContext {
         // Without a leader there is no evidence, and a check has failed.
         let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
         let checks = conditions::evaluate(&inputs, InputCost::Probes);
-        Ok(wire::HealthReply { checks, failure_tolerance: tolerance })
+        let incomplete = inputs.nodes.iter().any(|node| node.unreachable == NOT_ASKED);
+        Ok(wire::HealthReply { checks, failure_tolerance: tolerance, incomplete })
     }
 
     /// Returns the conditions of a rollout or of a plan, and completes the `reasons` for which it waits.
@@ -83,7 +84,7 @@ impl OperatorContext {
 
     /// Returns the inputs of [`InputCost::Local`].
     pub(crate) fn local_inputs<'a>(&self, state: &'a ClusterState) -> HealthInputs<'a> {
-        local_inputs::gather(state, &self.group, &self.liveness(), &self.node_calls.status.status)
+        local_inputs::gather(state, &self.group, &self.liveness(), &self.node.status)
     }
 
     /// Returns the inputs of [`InputCost::Status`]. Each node has `limit` for its answer.
@@ -124,7 +125,7 @@ impl OperatorContext {
         self.sort_by_liveness(&mut free, |behind| Some(behind.node));
         let mut asked = Vec::new();
         for node in free.into_iter().take(MAX_ASKED_BEHIND).map(|behind| behind.node) {
-            let mut observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+            let mut observer = RolloutObserver::new(&self.group, &self.participant);
             let convergence = &convergence;
             asked.push(async move {
                 let planned =

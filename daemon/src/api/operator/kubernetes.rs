@@ -38,7 +38,7 @@ impl OperatorContext {
         let authorities = state.kubernetes().and(state.authorities());
         let authority =
             &authorities.ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?.kubernetes;
-        let runs_here = self.node_calls.status.status.get(|node| node.kubernetes.specs.is_some());
+        let runs_here = self.node.status.get(|node| node.kubernetes.specs.is_some());
         let address = state
             .member(&self.group.me())
             .and_then(|me| me.addresses.first())

@@ -61,7 +61,7 @@ impl OperatorContext {
 
     /// Returns a client of the API; `None` while this node runs no Kubernetes.
     pub(super) fn kubernetes_client(&self) -> Option<KubernetesApiClient> {
-        let specs = self.node_calls.status.status.get(|node| node.kubernetes.specs.clone())?;
+        let specs = self.node.status.get(|node| node.kubernetes.specs.clone())?;
         Some(KubernetesApiClient::local(&specs, KeyFile::AdminClient))
     }
 

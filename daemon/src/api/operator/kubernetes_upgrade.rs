@@ -44,7 +44,7 @@ impl OperatorContext {
         }
         let mut warnings = complete_plan(state, plan, upgrade, &nodes)?;
         if let (Some(target), Disruption::Upgrade { release }) = (target, &plan.disruption) {
-            let stored = self.node_calls.releases.staged(release).await;
+            let stored = self.participant.releases.staged(release).await;
             let brings = |name: &str| {
                 stored.as_ref().is_some_and(|stored| stored.manifest().has_program(name))
             };

@@ -34,7 +34,7 @@ impl OperatorContext {
                 "the description is not that of a manifest of at most {MAX_MANIFEST_FILE} bytes"
             )));
         }
-        let store = self.node_calls.releases.store().clone();
+        let store = self.participant.releases.store().clone();
         let held = blocking(move || {
             let stored = store.create(&signed)?;
             stored.set_uploaded_at(Some(Instant::now().into_std()));
@@ -53,7 +53,7 @@ impl OperatorContext {
         new: &ClusterConfig,
     ) -> Result<(), Status> {
         let known: Vec<_> = uploads::of_config(old).map(|(_, digest)| digest).collect();
-        let store = self.node_calls.releases.store();
+        let store = self.participant.releases.store();
         match uploads::of_config(new)
             .find(|(_, digest)| !known.contains(digest) && !uploads::is_held(store, digest))
         {

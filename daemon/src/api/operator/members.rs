@@ -60,7 +60,7 @@ impl OperatorContext {
     pub(super) async fn own_release(&self) -> Option<String> {
         let (me, cache) = (self.group.me(), &self.running_releases);
         if cache.get(&me, 0).is_none() {
-            let slots = self.node_calls.disruptions.upgrades.status();
+            let slots = self.participant.executor.upgrades.status();
             let slots = timeout(OWN_RELEASE_TIMEOUT, slots).await.ok()?;
             cache.insert(me, 0, slots.map(|slots| slots.version.to_string()).unwrap_or_default());
         }

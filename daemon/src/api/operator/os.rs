@@ -89,7 +89,7 @@ impl OperatorContext {
         else {
             return;
         };
-        if !self.node_calls.releases.has_image(release).unwrap_or_else(is_muster_os) {
+        if !self.participant.releases.has_image(release).unwrap_or_else(is_muster_os) {
             return;
         }
         // The pods of an only node could run nowhere else.

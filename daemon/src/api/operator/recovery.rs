@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
-use crate::membership::convert;
+use crate::machine::convert;
 use crate::raft::codec::encode;
 
 /// Time limit for a node's inventory. It reads up to 64 MB of etcd's log.

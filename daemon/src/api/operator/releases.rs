@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use muster_init::releases::ReleaseError;
 use muster_messages::operator as wire;
 use muster_release::{Digest, SignedManifest, TrustedKeys};
 use muster_state::command::{AddRelease, RemoveRelease};
 use muster_state::{ClusterState, Command, Release};
 use muster_types::error::chain;
+use muster_units::releases::ReleaseError;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -38,7 +38,7 @@ impl OperatorContext {
             .check_feature_level(command.feature_level())
             .map_err(super::context::refusal_status)?;
         state.check_new_release(&Release::of(&signed)).map_err(super::context::refusal_status)?;
-        let store = self.node_calls.releases.store().clone();
+        let store = self.participant.releases.store().clone();
         let stored = blocking(move || store.create(&signed)).await?;
         let is_listed = state.releases().iter().any(|release| release.digest == stored.digest());
         // The only node that had all of it may be lost.
@@ -66,7 +66,7 @@ impl OperatorContext {
     ) -> Result<wire::UploadReleaseChunkReply, Status> {
         let wire::UploadReleaseChunkRequest { release, number, body } = request;
         let stored =
-            Digest::from_slice(&release).and_then(|r| self.node_calls.releases.store().get(&r));
+            Digest::from_slice(&release).and_then(|r| self.participant.releases.store().get(&r));
         let stored = stored.ok_or_else(|| {
             Status::not_found(
                 "this node does not have the beginning of the release; import it again",

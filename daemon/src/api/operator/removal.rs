@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use muster_gossip::LivenessView;
-use muster_init::units::etcd::client::CallErrorKind;
 use muster_messages::operator as wire;
 use muster_messages::operator::member::State;
 use muster_state::command::{DeclareDestroyed, RemoveMember};
@@ -15,6 +14,7 @@ use muster_state::{
 };
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
+use muster_units::units::etcd::client::CallErrorKind;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
@@ -58,14 +58,14 @@ impl OperatorContext {
         let (operation, loss) = ((SlotOperation::Remove, request.force), &request.confirmed_loss);
         let mut slot = Box::pin(self.take_slot(caller, node, operation)).await?;
         let state = self.before_change().await?;
-        let mut result = self.remove_for(caller, &state, (&remove, loss), &mut slot).await;
+        let mut result = self.remove_for(caller, &state, &remove, loss, &mut slot).await;
         let is_open = |error: &Status| error.code() == Code::Unavailable;
         // The leader refuses the commit if the node has got another member of etcd meanwhile.
         if result.as_ref().is_err_and(is_open)
             && let Ok(now) = self.group.catch_up_within(CATCH_UP_TIMEOUT).await
             && now.etcd().node(&node).is_some_and(|plan| plan.since_index > state.index())
         {
-            result = self.remove_for(caller, &now, (&remove, loss), &mut slot).await;
+            result = self.remove_for(caller, &now, &remove, loss, &mut slot).await;
         }
         // Otherwise the commit may still follow.
         if !result.as_ref().is_err_and(is_open) {
@@ -79,7 +79,8 @@ impl OperatorContext {
         &self,
         caller: &CallContext,
         state: &ClusterState,
-        (remove, confirmed_loss): (&RemoveMember, &str),
+        remove: &RemoveMember,
+        confirmed_loss: &str,
         slot: &mut SlotGuard,
     ) -> Result<wire::RemoveNodeReply, Status> {
         let evidence = self.removal_evidence(state, &remove.node).await?;

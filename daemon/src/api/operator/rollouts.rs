@@ -10,7 +10,7 @@ use muster_messages::operator::disruption::Kind;
 use muster_state::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout};
 use muster_state::rollout::{
     Disruption, DrainPolicy, IS_OFF, NodeProgress, Rollout, RolloutDecision, RolloutObservation,
-    RolloutPhase, SettleTime, next_step, obstacles, view,
+    RolloutPhase, SettleTime, holder_lacks_majority, next_step, obstacles, view,
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandRefusal, RefusalKind};
 use muster_types::{LogIndex, NodeId, UnixMillis};
@@ -72,16 +72,14 @@ impl OperatorContext {
             .check_feature_level(Command::StartRollout(Box::new(start.clone())).feature_level())
             .map_err(refusal_status)?;
         for check in &start.options.checks {
-            user_check::validate(check, &self.node_calls.disruptions.paths.config_dir)
+            user_check::validate(check, &self.node.paths.config_dir)
                 .map_err(Status::invalid_argument)?;
         }
         warnings
             .extend(self.check_kubernetes_upgrade(caller, (&state, &mut start), &upgrade).await?);
         self.add_image_drains((&state, &mut start), &upgrade);
         let planned = state.planned_rollout(&start).map_err(refusal_status)?;
-        warnings.extend(
-            drain_preview::warnings(&self.node_calls.status.status, &state, &planned).await,
-        );
+        warnings.extend(drain_preview::warnings(&self.node.status, &state, &planned).await);
         let observed = self.check_plan(&state, &planned, upgrade.retries_failed).await?;
         let programs = Box::pin(self.check_programs((&state, &start), &upgrade)).await?;
         if dry_run {
@@ -246,7 +244,7 @@ impl OperatorContext {
         let state = self.without_returned_holds(None).await?;
         let nodes = select(&state, &request.nodes, "all").map_err(refusal_status)?;
         let workers = nodes.iter().copied().filter(|node| !state.is_control_plane(node)).collect();
-        let prober = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        let prober = RolloutObserver::new(&self.group, &self.participant);
         let (observed, workers) = tokio::join!(
             self.observe(&state, None, Vec::new()),
             self.call_nodes(caller, workers, |node| prober.check_worker(&state, node))
@@ -287,11 +285,11 @@ impl OperatorContext {
         let now = self.group.deadline_time();
         let mut reasons = reasons(state, rollout, &observed, now);
         // No person may take a machine that still has pods for one that is off.
-        let drains = self.node_calls.status.status.get(|own| own.kubernetes.drains.clone());
+        let drains = self.node.status.get(|own| own.kubernetes.drains.clone());
         let mut switched_off = Vec::new();
         let holders = rollout.disrupted().filter(|_| rollout.disruption == Disruption::Shutdown);
         for holder in holders.filter(|holder| !observed.nodes.contains_key(&holder.node)) {
-            let order = rollout_orders::for_holder(state, holder.node, (&drains, None), false, now);
+            let order = rollout_orders::for_holder(state, holder.node, &drains, None, false, now);
             let name = state.name_or_id(&holder.node);
             match order.and_then(|order| order.undrained) {
                 Some(why) if rollout.options.drain_policy != DrainPolicy::Force => {
@@ -307,6 +305,7 @@ impl OperatorContext {
             waiting_for: reasons,
             switched_off,
             conditions,
+            lacks_majority: holder_lacks_majority(state, &observed),
             ..Default::default()
         })
     }
@@ -317,7 +316,7 @@ impl OperatorContext {
         rollout: Option<&Rollout>,
         nodes: Vec<NodeId>,
     ) -> Result<RolloutObservation, Status> {
-        let mut observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        let mut observer = RolloutObserver::new(&self.group, &self.participant);
         observer.observe(state, rollout, nodes).await.map_err(|error| unavailable(&error))
     }
 }

@@ -61,7 +61,7 @@ pub async fn serve(
     let tls = operator_server_config(move || certificate.borrow().clone(), is_operator);
     let (ready, connections) = mpsc::channel(16);
     let deferred = context.deferred_audit.clone();
-    let calls = context.node_calls.api_calls.clone();
+    let calls = context.api_calls.clone();
     let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();
     let (health, health_service) = tonic_health::server::health_reporter();

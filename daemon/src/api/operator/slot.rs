@@ -198,7 +198,7 @@ impl OperatorContext {
         if others.is_empty() {
             return Ok(state);
         }
-        let mut observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        let mut observer = RolloutObserver::new(&self.group, &self.participant);
         Box::pin(holds::advance(&mut observer, &others, |_| Duration::ZERO)).await;
         self.before_change().await
     }
@@ -209,8 +209,8 @@ impl OperatorContext {
         state: &ClusterState,
         take: &TakeSlot,
     ) -> Result<Option<OwnedSemaphorePermit>, Status> {
-        let Some(flag) = self.node_calls.call_flag.raise() else { return Ok(None) };
-        let observer = RolloutObserver::new(&self.group, &self.endpoint, &self.node_calls);
+        let Some(flag) = self.participant.call_flag.raise() else { return Ok(None) };
+        let observer = RolloutObserver::new(&self.group, &self.participant);
         if Box::pin(observer.sees_call_flag(state)).await {
             return Ok(None);
         }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use muster_init::units::etcd;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::command::{
@@ -11,14 +10,15 @@ use muster_state::command::{
 use muster_state::rollout::{Disruption, HoldPhase, RolloutOptions, SettleTime, obstacles};
 use muster_state::{AuditAction, AuditActor, Command};
 use muster_types::{DurationMillis, LogIndex, NodeId};
+use muster_units::units::etcd;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::OperatorContext;
 use super::audit::subject_on;
 use super::context::{CallContext, not_begun};
-use crate::machine::unit_orders::disruption_of;
 use crate::raft::grpc_status::unavailable;
+use crate::status::unit_orders::disruption_of;
 
 /// Time limit for a node to do what was ordered: longer than it waits itself.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(9);

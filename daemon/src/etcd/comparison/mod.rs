@@ -10,8 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use muster_init::units::etcd::client::{MemberClient, MemberStatus};
 use muster_types::etcd::EtcdMemberId;
+use muster_units::units::etcd::client::{MemberClient, MemberStatus};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

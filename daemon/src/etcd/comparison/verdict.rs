@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_init::units::etcd::client::KeyValueHash;
 use muster_types::etcd::EtcdMemberId;
+use muster_units::units::etcd::client::KeyValueHash;
 
 type Members = BTreeSet<EtcdMemberId>;
 

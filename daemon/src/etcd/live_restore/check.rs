@@ -1,8 +1,8 @@
 //! Decides whether a backup fits this cluster, and with which revision it continues. Pure.
 
 use muster_backup::{BackupContents, MissingSecretsKey, REVISION_STEP, check_secrets};
-use muster_init::units::ProgramVersion;
 use muster_state::ClusterState;
+use muster_units::units::ProgramVersion;
 
 /// Reason why an intact backup is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use muster_files::{PRIVATE_MODE, create_private_directory};
-use muster_init::units::etcd::client::snapshot::SnapshotDigest;
-use muster_init::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::client::snapshot::SnapshotDigest;
+use muster_units::units::etcd::dir::EtcdDir;
 
 /// Copies of the database that a restore writes, and the bytes that it leaves for the logs of etcd and Raft.
 const COPIES: u64 = 3;

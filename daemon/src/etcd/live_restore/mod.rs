@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use muster_backup::{BackupError, EtcdBackup, copy_with_checksum, read_revision};
 use muster_files::{PRIVATE_MODE, PendingFile};
-use muster_init::units::etcd::client::snapshot::{self, SaveError};
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::restore::{RestoreError, stage};
-use muster_init::units::etcd::{self, InstalledEtcdProgram};
 use muster_state::command::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
 use muster_state::{AuditActor, ClusterState, Command, EtcdRestorePhase};
 use muster_types::error::chain;
 use muster_types::etcd::{EtcdGeneration, EtcdPeer};
+use muster_units::units::etcd::client::snapshot::{self, SaveError};
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::restore::{RestoreError, stage};
+use muster_units::units::etcd::{self, InstalledEtcdProgram};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -26,10 +26,10 @@ use tracing::{info, warn};
 
 use self::check::UnfitBackup;
 use self::files::RestoreFiles;
-use crate::etcd::clients::EtcdClients;
-use crate::machine::unit_orders::UnitOrders;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
+use crate::status::unit_orders::UnitOrders;
 
 const CLEANUP_INTERVAL: Duration = Duration::from_mins(10);
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_config::SnapshotSchedule;
-use muster_init::units::etcd::client::AlarmKind;
-use muster_init::units::etcd::client::snapshot::SaveError;
 use muster_state::ClusterState;
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::{ConfigVersion, UnixMillis};
+use muster_units::units::etcd::client::AlarmKind;
+use muster_units::units::etcd::client::snapshot::SaveError;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -21,16 +21,17 @@ use tracing::{info, warn};
 
 use self::schedule::Schedule;
 use crate::config::agreed;
-use crate::etcd::clients::EtcdClients;
-use crate::etcd::saved_snapshots::{self, SnapshotFiles};
+use crate::etcd::saved_snapshots;
 use crate::etcd::snapshot::{self as etcd_snapshot, MinFreeSpace, ROLLOUT_RESERVE, SnapshotError};
-use crate::health::status::{SnapshotStatus, StatusWriter};
+use crate::machine::hooks::HookProgram;
+use crate::machine::node_paths::NodePaths;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::process::clock_steps::BackoffStart;
 use crate::process::tick::next_tick;
 use crate::raft::RaftGroup;
-use crate::rollout::hooks::HookProgram;
-use crate::startup::node_paths::NodePaths;
+use crate::status::SnapshotFiles;
+use crate::status::{SnapshotStatus, StatusWriter};
 
 /// Name of the directory in the state directory.
 const DIRECTORY: &str = "snapshots";

@@ -4,17 +4,17 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use muster_init::units::{UnitHealth, UnitPhase, UnitStatus};
 use muster_kubernetes::floating::{ConnectionDrain, FloatingAddress};
 use muster_types::error::chain;
+use muster_units::units::{UnitHealth, UnitPhase, UnitStatus};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::health::status::{FloatingAddressStatus, StatusWriter};
 use crate::raft::{AddressLease, LEASE_TIME};
+use crate::status::{FloatingAddressStatus, StatusWriter};
 
 /// Interval of renewals. Three may fail before the kernel removes the address.
 const RENEW_INTERVAL: Duration = Duration::from_millis(250);

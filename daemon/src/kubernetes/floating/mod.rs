@@ -4,23 +4,21 @@ mod check;
 mod holder;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use muster_config::FloatingAddresses;
-use muster_init::units::UnitStatus;
 use muster_kubernetes::floating::ConnectionDrain;
 use muster_kubernetes::host::KubernetesHost;
-use muster_messages::node::FetchConfigReply;
 use muster_types::{NodeName, Role};
+use muster_units::units::UnitStatus;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::check::foresee_problems;
 use self::holder::AddressHolder;
-use crate::config::agreed;
-use crate::health::status::StatusWriter;
+use crate::config::agreed::ConfigReceiver;
 use crate::raft::{AddressLease, RaftGroup};
+use crate::status::StatusWriter;
 
 /// Inputs and outputs of the controller.
 #[derive(Debug)]
@@ -28,7 +26,7 @@ pub(super) struct FloatingAddressController {
     pub(super) name: NodeName,
     pub(super) group: RaftGroup,
     pub(super) host: KubernetesHost,
-    pub(super) config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub(super) config: ConfigReceiver,
     /// The status of this node's API server.
     pub(super) server: watch::Receiver<UnitStatus>,
     pub(super) status: StatusWriter,
@@ -70,8 +68,7 @@ impl FloatingAddressController {
     /// Returns `None` while the configuration is unknown or unreadable.
     fn wanted(&mut self) -> Option<FloatingAddresses> {
         let current = self.config.borrow_and_update().clone()?;
-        let settings =
-            agreed::of_files(&current.files).ok()?.settings(&self.name, Role::ControlPlane);
+        let settings = current.config.as_ref().ok()?.settings(&self.name, Role::ControlPlane);
         Some(settings.kubernetes.api_access.floating)
     }
 }

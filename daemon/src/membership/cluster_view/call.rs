@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use crate::membership::convert::{ReceivedView, decode_view};
+use crate::machine::convert::{ReceivedView, decode_view};
 
 /// Path of the call.
 const PATH: &str = "/muster.node.v1.Node/Watch";

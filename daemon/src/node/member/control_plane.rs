@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_gossip::Gossip;
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
 use muster_pki::identity::IdentityKey;
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -24,18 +24,19 @@ use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
 use crate::etcd::{membership, peers};
-use crate::health::status::StatusWriter;
-use crate::machine::calls::NodeCalls;
+use crate::machine::state_dir::StateDir;
 use crate::membership::{directory, founding, report};
 use crate::pki::operator_reset;
 use crate::pki::renewal::CertificateController;
 use crate::process::fatal::FatalError;
-use crate::raft::controllers::{checkpoint, cluster_time, feature_level, scrub, voters};
+use crate::raft::controllers::{checkpoint, cluster_time, feature_level, voters};
 use crate::raft::{self, RaftGroup, StartError};
 use crate::rollout::controller as rollout;
 use crate::rollout::observer::RolloutObserver;
+use crate::rollout::scrub;
 use crate::startup::prepare::PreparedNode;
-use crate::startup::state_dir::StateDir;
+use crate::status::LocalNode;
+use crate::status::StatusWriter;
 use muster_state::feature_level::SUPPORTED;
 use muster_storage::{OpenError, StoreError};
 use muster_types::ClusterId;
@@ -70,7 +71,7 @@ impl MemberRuntime {
             raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
         let group = running.group.clone();
         tasks.spawn("raft-watch", running.run(stop.clone()));
-        self.node_calls.disruptions.set_first_index(group.state().index());
+        self.participant.executor.set_first_index(group.state().index());
         self.status.set_group(Some(group.clone()));
         compare_with_others(member_tasks, &group, &state);
         follow_config(member_tasks, &group);
@@ -97,7 +98,7 @@ impl MemberRuntime {
         let binary = etcd.ok_or(FatalError::TaskExited("etcd"))?;
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
-        unit.start(member_tasks, &group, &self.status, &self.node_calls)?;
+        unit.start(member_tasks, &group, &self.status, &self.node)?;
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
@@ -110,11 +111,11 @@ impl MemberRuntime {
             group: group.clone(),
         };
         tasks.spawn("neighbours", neighbours.run(stop.clone()));
-        let observe = || RolloutObserver::new(&group, &self.endpoint, &self.node_calls);
+        let observe = || RolloutObserver::new(&group, &self.participant);
         let (observer, fatal) = (observe(), fatal_sender.clone());
         tasks.spawn("scrub", scrub::run(observe(), self.status.clone(), fatal, stop.clone()));
         let context =
-            OperatorContext::new(group.clone(), self.endpoint, self.node_calls, gossip.liveness());
+            OperatorContext::new(group.clone(), self.node_calls, self.api_calls, gossip.liveness());
         let (context, port) = (Arc::new(context), self.operator_port);
         tasks.spawn("rollout", rollout::run(Arc::clone(&context), observer, stop.clone()));
         let serve = operator::serve(port, group, server_certificate, context, stop.clone());
@@ -180,13 +181,13 @@ impl EtcdParts {
         member_tasks: &mut MemberTasks,
         group: &RaftGroup,
         status: &StatusWriter,
-        node_calls: &NodeCalls,
+        node: &LocalNode,
     ) -> Result<(), FatalError> {
         let Self { binary, etcd_dir, restore } = self;
         let MemberTasks { tasks, stop, stop_etcd, .. } = member_tasks;
         let (handle, owner) = EtcdUnit::new(etcd_dir.clone(), policy())
             .map_err(|error| FatalError::start("open a port for etcd's connections", error))?;
-        node_calls.add_log(etcd::NAME, handle.log());
+        node.add_log(etcd::NAME, handle.log());
         let (run, last_handle) = (owner.run(stop_etcd.clone()), handle.clone());
         tasks.spawn("etcd", async move {
             // Without a handle it would stop with its controllers.
@@ -200,7 +201,7 @@ impl EtcdParts {
         tasks.spawn("etcd-histories", check);
         let restores = EtcdRestoreController::new(group.clone(), binary.clone(), etcd_dir.clone());
         tasks.spawn("etcd-restore", restores.run(stop.clone()));
-        let start = start_after_restore(group.clone(), node_calls.orders.clone(), stop.clone());
+        let start = start_after_restore(group.clone(), node.orders.clone(), stop.clone());
         tasks.spawn("etcd-restore-start", start);
         let unit = EtcdUnitController {
             group: group.clone(),
@@ -209,11 +210,11 @@ impl EtcdParts {
             handle,
             restore,
             unit: status.register_unit(etcd::NAME),
-            orders: node_calls.orders.watch(etcd::NAME),
+            orders: node.orders.watch(etcd::NAME),
             status: status.clone(),
         };
         tasks.spawn("etcd-unit", unit.run(stop.clone()));
-        let paths = Arc::clone(&node_calls.disruptions.paths);
+        let paths = Arc::clone(&node.paths);
         let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
         tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
         let run = membership::run(group.clone(), status.clone(), stop.clone());

@@ -25,24 +25,23 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info};
 
 use crate::api::hello::HelloService;
+use crate::api::local::NodeCalls;
 use crate::audit::events;
 use crate::config::host::HostSettings;
-use crate::config::maintenance;
 use crate::config::settings::SettingsController;
 use crate::config::source::{CurrentConfig, WorkerConfigSource};
 use crate::config::worker_file::WorkerFile;
-use crate::health::status::{
-    BuiltinKubernetesService, NodeLifecycleStage, StatusReader, StatusWriter,
-};
+use crate::disruption::participant::Participant;
 use crate::kubernetes::KubernetesController;
 use crate::kubernetes::warm_up::WarmUp;
 use crate::log_forwarding::LogForwarder;
-use crate::machine::calls::NodeCalls;
+use crate::machine::membership_file::NodeMembership;
+use crate::machine::state_dir::StateDir;
 use crate::membership::check::MembershipCheck;
 use crate::membership::clock_follower::ClockFollower;
-use crate::membership::file::NodeMembership;
 use crate::membership::founding::FoundingInputs;
 use crate::membership::instance;
+use crate::metrics::api_calls::ApiCallMetrics;
 use crate::metrics::server::MetricsServer;
 use crate::pki::trust_store::TrustStore;
 use crate::process::allocator;
@@ -51,9 +50,11 @@ use crate::process::tasks::{CriticalTasks, keep_running};
 use crate::raft;
 use crate::releases::controller::ReleaseController;
 use crate::rollout::fleet_lock::FleetLock;
+use crate::rollout::maintenance;
 use crate::startup::ports::OperatorPort;
 use crate::startup::prepare::PreparedNode;
-use crate::startup::state_dir::StateDir;
+use crate::status::LocalNode;
+use crate::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusReader, StatusWriter};
 
 /// Inputs of the member runtime.
 #[derive(Debug)]
@@ -72,8 +73,12 @@ pub struct MemberRuntime {
     pub formation: Option<muster_formation::Formation>,
     /// Publishes the status of this node.
     pub status: StatusWriter,
+    pub node: Arc<LocalNode>,
+    pub participant: Arc<Participant>,
     /// Answers operators' calls about this node.
     pub node_calls: Arc<NodeCalls>,
+    /// Counts the calls that the operator API answers.
+    pub(crate) api_calls: ApiCallMetrics,
     /// The hello service.
     pub hello: Arc<HelloService>,
     /// Has the task that prepares Kubernetes during the search.
@@ -264,7 +269,7 @@ impl MemberRuntime {
         }
         let gossip = self.gossip(&mut member_tasks);
         self.watch_membership(&mut member_tasks, &gossip);
-        let me = (self.me(), self.node_calls.disruptions.instance);
+        let me = (self.me(), self.participant.executor.instance);
         let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
         member_tasks.tasks.spawn("instance", shown);
         self.configure_machine(&mut member_tasks);
@@ -273,11 +278,8 @@ impl MemberRuntime {
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
         self.run_kubernetes(&mut member_tasks, cluster, &gossip);
-        let events = events::run(
-            Arc::clone(&self.node_calls.status),
-            gossip.liveness(),
-            member_tasks.stop.clone(),
-        );
+        let events =
+            events::run(Arc::clone(&self.node), gossip.liveness(), member_tasks.stop.clone());
         member_tasks.tasks.spawn("events", events);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {
@@ -341,17 +343,18 @@ impl MemberRuntime {
             }),
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
-        let calls = Arc::clone(&self.node_calls);
-        member_tasks.tasks.spawn("maintenance", maintenance::run(calls, member_tasks.stop.clone()));
+        let own = Arc::clone(&self.participant);
+        member_tasks.tasks.spawn("maintenance", maintenance::run(own, member_tasks.stop.clone()));
     }
 
     /// Starts the tasks that serve metrics and send logs. Neither can stop the node.
     fn export_telemetry(&self, member_tasks: &mut MemberTasks, gossip: &muster_gossip::Gossip) {
         let MemberTasks { tasks, stop, .. } = member_tasks;
-        let (node_calls, status) = (Arc::clone(&self.node_calls), self.status.clone());
-        let server = Arc::new(MetricsServer::new(&node_calls, gossip.liveness(), status.clone()));
+        let (node, status) = (Arc::clone(&self.node), self.status.clone());
+        let server =
+            Arc::new(MetricsServer::new(&node, &self.api_calls, gossip.liveness(), status.clone()));
         tasks.spawn("metrics", keep_running(move || Arc::clone(&server).run(), stop.clone()));
-        let forwarder = LogForwarder { node_calls, status };
+        let forwarder = LogForwarder { node, status };
         tasks.spawn("log-forwarding", keep_running(move || forwarder.clone().run(), stop.clone()));
     }
 
@@ -368,7 +371,7 @@ impl MemberRuntime {
             me: self.me(),
             endpoint: self.endpoint.clone(),
             trust: self.trust_store.trust(),
-            releases: self.node_calls.releases.clone(),
+            releases: self.participant.releases.clone(),
             config: member_tasks.config.subscribe(),
             status: self.status.clone(),
         };
@@ -378,7 +381,7 @@ impl MemberRuntime {
     /// Starts the server for the machine's updater, if the configuration has a port for it.
     fn answer_updater(&self, member_tasks: &mut MemberTasks) {
         let Some(port) = self.prepared.config.fleet_lock_port else { return };
-        let server = FleetLock { node_calls: Arc::clone(&self.node_calls) };
+        let server = FleetLock { participant: Arc::clone(&self.participant) };
         member_tasks.tasks.spawn("fleet-lock", server.run(port, member_tasks.stop.clone()));
     }
 
@@ -398,7 +401,8 @@ impl MemberRuntime {
             etcd_version: self.prepared.etcd.as_ref().map(|etcd| etcd.version),
             config: member_tasks.config.subscribe(),
             liveness: gossip.liveness(),
-            node_calls: Arc::clone(&self.node_calls),
+            node: Arc::clone(&self.node),
+            participant: Arc::clone(&self.participant),
             status: self.status.clone(),
         };
         member_tasks.stop_etcd = CancellationToken::new();

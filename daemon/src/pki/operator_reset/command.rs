@@ -15,9 +15,9 @@ use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 
 use super::{ResetOutcome, ResetRequest, read, request_file};
-use crate::membership::file::NodeMembership;
+use crate::machine::membership_file::NodeMembership;
+use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
-use crate::startup::state_dir::StateDir;
 
 /// Time limit for the node to answer: longer than an election.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

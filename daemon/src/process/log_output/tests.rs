@@ -102,7 +102,7 @@ fn a_log_in_the_state_directory_begins_with_the_lines_before_it_was_open() {
     with_default(log(&output), || tracing::info!("starting"));
     output.flush();
     let path = directory.path().join("musterd.log");
-    output.start_log(&ProcessLog::new(muster_init::logs::LogConfig::new(path.clone()))).unwrap();
+    output.start_log(&ProcessLog::new(muster_units::logs::LogConfig::new(path.clone()))).unwrap();
     output.print("musterd: the last error");
     output.flush();
     let text = std::fs::read_to_string(path).unwrap();
@@ -115,7 +115,7 @@ fn a_log_that_cannot_be_opened_at_the_start_is_opened_later() {
     let directory = tempfile::tempdir().unwrap();
     let (output, obstacle) = (LogOutput::default(), directory.path().join("log"));
     std::fs::write(&obstacle, "").unwrap();
-    let log = ProcessLog::new(muster_init::logs::LogConfig::new(obstacle.join("musterd.log")));
+    let log = ProcessLog::new(muster_units::logs::LogConfig::new(obstacle.join("musterd.log")));
     output.start_log(&log).unwrap_err();
     std::fs::remove_file(obstacle).unwrap();
     output.print("later");

@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
 use crate::process::version::VERSION;
 use crate::raft::RaftGroup;
-use crate::startup::state_dir::StateDir;
 
 /// Runs until `stop`.
 pub async fn run(

@@ -3,5 +3,4 @@
 pub mod checkpoint;
 pub mod cluster_time;
 pub mod feature_level;
-pub mod scrub;
 pub mod voters;

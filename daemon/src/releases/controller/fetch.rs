@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use muster_init::releases::{ReleaseError, StoredRelease};
 use muster_messages::node::{
     DescribeReleaseReply, DescribeReleaseRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
 };
@@ -16,6 +15,7 @@ use muster_transport::endpoint::{Endpoint, NodeChannel};
 use muster_types::NodeId;
 use muster_types::error::chain;
 use muster_types::limits::MAX_MESSAGE;
+use muster_units::releases::{ReleaseError, StoredRelease};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use muster_messages::node::FetchConfigReply;
 use muster_release::Digest;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::NodeId;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::health::status::{ReleaseStatus, StatusWriter};
+use crate::config::agreed::ConfigReceiver;
 use crate::releases::NodeReleases;
+use crate::status::{ReleaseStatus, StatusWriter};
 
 /// Inputs of the controller.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct ReleaseController {
     pub trust: watch::Receiver<Arc<ClusterTrust>>,
     pub releases: NodeReleases,
     /// The configuration in force, which has the trusted keys.
-    pub config: watch::Receiver<Option<Arc<FetchConfigReply>>>,
+    pub config: ConfigReceiver,
     pub status: StatusWriter,
 }
 

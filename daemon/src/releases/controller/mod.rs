@@ -8,13 +8,12 @@ mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
 use muster_config::ClusterConfig;
-use muster_messages::node::FetchConfigReply;
-use muster_release::{Digest, TrustedKeys};
-use muster_types::ConfigVersion;
+use muster_release::Digest;
 use muster_types::error::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -23,9 +22,10 @@ use tracing::{info, warn};
 
 use self::fetch::Fetch;
 pub use self::inputs::ReleaseController;
-use crate::health::status::NodeStatus;
+use super::uploads::KeptUploads;
 use crate::process::tick::next_tick;
-use crate::releases::{trusted_keys, uploads};
+use crate::releases::trusted_keys;
+use crate::status::NodeStatus;
 
 /// Interval at which the catalogue is compared with the disk, unless it or the configuration changes earlier.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -48,13 +48,14 @@ impl ReleaseController {
         }
         let mut fetches = BTreeMap::<Digest, Fetch>::new();
         let mut unwanted = BTreeMap::<Digest, Instant>::new();
-        let mut uploads = (ConfigVersion::NONE, Vec::new());
+        let mut uploads = KeptUploads::default();
         while !stop.is_cancelled() {
             self.read_keys();
             let listed = self.status.reader().get(listed);
             if let (Some(catalogue), archives) = listed.clone() {
-                self.read_uploads(&mut uploads);
-                let archives = [uploads.1.clone(), archives].concat();
+                // A worker keeps no uploads.
+                let kept = self.status.reader().group().map(|group| uploads.update(&group.state()));
+                let archives = [kept.unwrap_or_default(), archives].concat();
                 let wanted: BTreeSet<_> = catalogue.iter().chain(&archives).copied().collect();
                 fetches.retain(|release, _| wanted.contains(release));
                 self.delete_others(&wanted, &mut unwanted).await;
@@ -104,32 +105,20 @@ impl ReleaseController {
         }
     }
 
-    /// Reads the uploaded manifests that this node keeps, if the configuration has changed. A worker keeps none.
-    fn read_uploads(&self, (version, digests): &mut (ConfigVersion, Vec<Digest>)) {
-        let state = self.status.reader().group().map(|group| group.state());
-        if let Some(state) = state.filter(|state| state.config_version() != *version) {
-            (*version, *digests) = (state.config_version(), uploads::kept(&state));
-        }
-    }
-
     /// Reads the trusted keys, if the configuration has changed.
     fn read_keys(&mut self) {
         if !self.config.has_changed().unwrap_or_default() {
             return;
         }
         let Some(config) = self.config.borrow_and_update().clone() else { return };
-        match Self::keys(&config) {
+        let keys = |config: Arc<ClusterConfig>| {
+            trusted_keys(&config.releases()).map_err(|error| error.to_string())
+        };
+        match config.config.clone().and_then(keys) {
             Ok(keys) => self.releases.set_trusted(keys),
             // A newer version may have written it. The keys stay as they are.
             Err(why) => warn!(why, "cannot read the release keys of the configuration"),
         }
-    }
-
-    fn keys(config: &FetchConfigReply) -> Result<Option<TrustedKeys>, String> {
-        let files =
-            config.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect();
-        let config = ClusterConfig::parse(&files).map_err(|error| error.to_string())?;
-        trusted_keys(&config.releases()).map_err(|error| error.to_string())
     }
 
     /// Deletes the releases that are not in the catalogue.

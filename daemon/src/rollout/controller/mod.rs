@@ -59,7 +59,7 @@ async fn run_rollouts(
 ) {
     let group = observer.group().clone();
     let mut observer = observer.with_history();
-    let mut safeguards = Safeguards::new(observer.own(), group.clone());
+    let mut safeguards = Safeguards::new(&observer.own().node, group.clone());
     let mut states = group.watch_state();
     loop {
         // A paused rollout needs nothing until an operator acts, or a node returns.

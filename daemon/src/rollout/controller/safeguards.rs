@@ -16,15 +16,16 @@ use muster_types::{LogIndex, NodeId, UnixMillis};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
-use crate::etcd::clients::{self as etcd_clients, EtcdClients};
 use crate::etcd::snapshot::{self as etcd_snapshot, ROLLOUT_RESERVE, SnapshotError};
 use crate::etcd::snapshot_source;
-use crate::health::status::StatusReader;
-use crate::machine::calls::NodeCalls;
+use crate::machine::node_paths::NodePaths;
+use crate::pki::etcd_clients;
+use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
 use crate::rollout::user_check::{self, UserCheckPhase};
-use crate::startup::node_paths::NodePaths;
+use crate::status::LocalNode;
+use crate::status::StatusReader;
 
 /// Name of the copy in the state directory.
 const COPY: &str = "etcd-before-rollout.snapshot";
@@ -72,11 +73,11 @@ pub(super) struct Safeguards {
 }
 
 impl Safeguards {
-    pub(super) fn new(node: &NodeCalls, group: RaftGroup) -> Self {
+    pub(super) fn new(node: &LocalNode, group: RaftGroup) -> Self {
         Self {
-            paths: Arc::clone(&node.disruptions.paths),
+            paths: Arc::clone(&node.paths),
             group,
-            status: node.status.status.clone(),
+            status: node.status.clone(),
             etcd: EtcdClients::default(),
             copied_for: None,
             failures: Failures::default(),

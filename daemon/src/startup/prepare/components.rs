@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use muster_boot::InitEnvironment;
 use muster_config::{BUNDLED, NodeConfig};
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::etcd::{self, EtcdProgram};
 use muster_types::Role;
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::{self, EtcdProgram};
 
-use crate::startup::state_dir::StateDir;
+use crate::machine::state_dir::StateDir;
 
 /// Replaces `bundled` by its directory, and sets the path of etcd unless `node.yaml` has one.
 pub(super) fn resolve(config: &mut NodeConfig, state_dir: &Path) {

@@ -17,8 +17,8 @@ use ring::digest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::name::NameSources;
-use crate::process::args::STDIN;
 use crate::process::fatal::FatalError;
+use crate::startup::args::STDIN;
 
 /// Time limit for a program that passes the configuration through a FIFO.
 const FIFO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -190,11 +190,15 @@ fn read(path: &Path) -> Result<String, FatalError> {
 }
 
 fn read_text(source: impl io::Read) -> io::Result<String> {
-    // Reads one byte more than allowed, so that the parser reports a file that is too long.
     let limit = u64::try_from(MAX_BYTES).unwrap_or(u64::MAX).saturating_add(1);
     let mut bytes = Vec::new();
     source.take(limit).read_to_end(&mut bytes)?;
-    String::from_utf8(bytes).map_err(|error| io::Error::other(describe_encoding(&error)))
+    if bytes.len() > MAX_BYTES {
+        return Err(io::Error::other(format!(
+            "it is too long: at most {MAX_BYTES} bytes are allowed"
+        )));
+    }
+    Ok(muster_config::decode_text(&bytes)?)
 }
 
 /// Waits for the first bytes of a FIFO.
@@ -204,17 +208,6 @@ fn wait_for_writer(file: &fs::File) -> io::Result<()> {
         0 => Err(io::Error::other(format!("nothing was written to this FIFO in {FIFO_TIMEOUT:?}"))),
         _ => Ok(()),
     }
-}
-
-/// Says what is wrong with a text that is not UTF-8. The text itself is secret.
-fn describe_encoding(error: &std::string::FromUtf8Error) -> String {
-    let bytes = error.as_bytes();
-    if bytes.starts_with(&[0xFF, 0xFE]) || bytes.starts_with(&[0xFE, 0xFF]) {
-        return "it is UTF-16; save it as UTF-8".to_owned();
-    }
-    let valid = &bytes[..error.utf8_error().valid_up_to()];
-    let line = 1 + valid.split(|byte| *byte == b'\n').count().saturating_sub(1);
-    format!("line {line} is not UTF-8; save the file as UTF-8")
 }
 
 #[cfg(test)]
@@ -237,8 +230,10 @@ mod tests {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
             refusal(&path)
         };
-        assert!(text(&[0xFF, 0xFE, b'a', 0]).contains("it is UTF-16; save it as UTF-8"));
         assert!(text(b"a: b\n# caf\xE9\n").contains("line 2 is not UTF-8"));
+        assert!(text(&vec![b'#'; MAX_BYTES + 1]).contains("too long"));
+        fs::write(&path, [0xFF, 0xFE, b'a', 0]).unwrap();
+        assert_eq!(read(&path).unwrap(), "a");
     }
 
     #[test]

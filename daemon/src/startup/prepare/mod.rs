@@ -1,10 +1,8 @@
 //! Checks the configuration, the machine and the state directory before anything is started or
 //! changed. A problem found here gives one clear error and exit code 78. Starts nothing.
 
-mod addresses;
 mod components;
 mod config_file;
-pub mod identity;
 mod mounts;
 mod name;
 mod ports;
@@ -17,35 +15,35 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_config::{KubernetesConfig, NodeConfig};
-use muster_init::facts;
-use muster_init::units::etcd;
-use muster_init::units::etcd::dir::EtcdDir;
-use muster_init::units::version_rules::etcd_warning;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
 use muster_pki::authority::ImportError;
 use muster_pki::identity::IdentityKey;
 use muster_types::Role;
 use muster_types::address::is_one_machine;
+use muster_units::facts;
+use muster_units::units::etcd;
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::version_rules::etcd_warning;
 use tracing::warn;
 
-pub use addresses::AddressSelection;
-pub use identity::BirthPromises;
 pub use token::NodeToken;
 pub use wait::{StartupBlocker, wait};
 
 pub(crate) use self::config_file::ConfigFile;
 use self::config_file::Configured;
 use self::name::{NameChoice, NameSources};
+use crate::disruption::upgrade::etcd_of_releases;
 use crate::etcd::restore::{self, EtcdRestoreSource};
-use crate::membership::file::NodeMembership;
+use crate::machine::identity::{self, BirthPromises};
+use crate::machine::membership_file::NodeMembership;
+use crate::machine::node_paths::{NodePaths, config_dir};
+use crate::machine::state_dir::StateDir;
+use crate::membership::address_selection::{self, AddressSelection};
 use crate::pki::imported_authorities;
-use crate::process::args::Args;
 use crate::process::clock;
 use crate::process::fatal::FatalError;
-use crate::rollout::disruptions::upgrade::etcd_of_releases;
-use crate::startup::node_paths::{NodePaths, config_dir};
-use crate::startup::state_dir::StateDir;
+use crate::startup::args::Args;
 
 /// A node that passed all checks and can be started.
 #[derive(Debug)]
@@ -170,7 +168,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     }
     let token = node_token(token, membership.as_mut(), file)?;
     let member = known.as_ref().map(|(me, _)| me.node_id()).zip(membership.as_ref());
-    let addresses = addresses::choose(args.address, &config, member)?;
+    let addresses = address_selection::choose(args.address, &config, member)?;
     let (mut etcd, mut etcd_problem) = (None, None);
     let has_etcd = config.role == Role::ControlPlane;
     if !args.check {

@@ -4,8 +4,8 @@ use muster_pki::token::{Token, TokenId};
 use muster_types::error::chain;
 use tracing::warn;
 
-use crate::membership::file::NodeMembership;
-use crate::startup::state_dir::StateDir;
+use crate::machine::membership_file::NodeMembership;
+use crate::machine::state_dir::StateDir;
 
 /// Token that this node proves to others, and the id under which it announces itself.
 #[derive(Debug, Clone)]

@@ -7,9 +7,10 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::{CheckedStartup, check};
-use crate::process::args::Args;
+use crate::membership::address_selection::AddressError;
 use crate::process::fatal::FatalError;
 use crate::process::service_status::ServiceStatus;
+use crate::startup::args::Args;
 
 /// Interval of the attempts. One runs `etcd --version` at most.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +28,15 @@ pub enum StartupBlocker {
 impl From<FatalError> for StartupBlocker {
     fn from(fatal: FatalError) -> Self {
         Self::Fatal(fatal)
+    }
+}
+
+impl From<AddressError> for StartupBlocker {
+    fn from(error: AddressError) -> Self {
+        match error {
+            AddressError::Unreadable(why) => Self::Fatal(FatalError::Missing(why)),
+            AddressError::Awaited(condition) => Self::Awaited(condition),
+        }
     }
 }
 

@@ -48,7 +48,7 @@ impl EtcdQuorum {
             Self::Stops { remaining, silent, works } => {
                 // Without a majority, the removal of a silent member first is refused as well.
                 let advice = if *works { OR_REMOVE } else { "" };
-                Some(no_majority(state, name.as_str(), "etcd", (remaining, silent), advice))
+                Some(no_majority(state, name.as_str(), "etcd", remaining, silent, advice))
             }
             Self::NeedsVote => Some(at_risk(format!(
                 "etcd has no majority without {name}, so it cannot remove that member; start {name} \

@@ -18,7 +18,8 @@ pub(super) fn no_majority(
     state: &ClusterState,
     removed: &str,
     group: &str,
-    (rest, silent): (&Voters<NodeId>, &[NodeId]),
+    rest: &Voters<NodeId>,
+    silent: &[NodeId],
     or_remove: &str,
 ) -> CommandRefusal {
     let silent: Vec<_> = silent.iter().map(|node| state.name_or_id(node)).collect();

@@ -108,18 +108,7 @@ pub fn obstacles(
     found.extend(holds.map(|hold| state.describe_hold(hold)));
     found.extend(membership_changes(state, &observed.evidence));
     if !allow_outage {
-        let raft = observed.evidence.raft_voters();
-        let etcd = state.etcd().observed_voters(|id| observed.evidence.etcd_answers(id));
-        for (group, voters) in [("Raft", raft), ("etcd", etcd)] {
-            if !voters.has_quorum_without(node) {
-                found.push(format!(
-                    "without {}, {} of {} voters of {group} would answer, which is no majority",
-                    name(node),
-                    voters.answering_without(node),
-                    voters.len(),
-                ));
-            }
-        }
+        found.extend(lost_majorities(state, observed, node));
     }
     for other in state.control_plane_ids().iter().filter(|other| *other != node) {
         let problem = match observed.nodes.get(other) {
@@ -133,6 +122,36 @@ pub fn obstacles(
         state.diverged().map(|(id, _)| format!("{} has another state than the others", name(id)));
     found.extend(diverged);
     found
+}
+
+/// Describes each group, of Raft and etcd, that would have no majority without this node.
+fn lost_majorities(
+    state: &ClusterState,
+    observed: &RolloutObservation,
+    node: &NodeId,
+) -> Vec<String> {
+    let raft = observed.evidence.raft_voters();
+    let etcd = state.etcd().observed_voters(|id| observed.evidence.etcd_answers(id));
+    let lost = [("Raft", raft), ("etcd", etcd)]
+        .into_iter()
+        .filter(|(_, voters)| !voters.has_quorum_without(node));
+    lost.map(|(group, voters)| {
+        format!(
+            "without {}, {} of {} voters of {group} would answer, which is no majority",
+            state.name_or_id(node),
+            voters.answering_without(node),
+            voters.len(),
+        )
+    })
+    .collect()
+}
+
+/// Returns true if the node that has the slot waits because no majority would remain without it.
+pub fn holder_lacks_majority(state: &ClusterState, observed: &RolloutObservation) -> bool {
+    state.rollout().is_some_and(|rollout| !rollout.options.allow_outage)
+        && state
+            .holder_before_second_gate()
+            .is_some_and(|node| !lost_majorities(state, observed, &node).is_empty())
 }
 
 /// Returns the reasons why a node that has the slot must not go down now. Another node may have failed since the grant.

@@ -44,8 +44,9 @@ use serde::{Deserialize, Serialize};
 pub use convergence::{BehindNode, Convergence};
 pub use drain::DrainState;
 pub use gate::{
-    DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, is_slot_kept_for_operator,
-    kubelet_obstacles, maintenance_obstacle, obstacles, obstacles_of_holder,
+    DisruptionBlocker, NodeHealth, RolloutObservation, SettleTime, holder_lacks_majority,
+    is_slot_kept_for_operator, kubelet_obstacles, maintenance_obstacle, obstacles,
+    obstacles_of_holder,
 };
 pub use slot::{HOLD_TIMEOUT, SlotClaim, SlotHold};
 pub use slot_operation::{HoldPhase, SlotOperation};
@@ -118,6 +119,8 @@ impl Disruption {
 pub const EXEC_CHECK: &str = "exec:";
 
 /// The failure of a node that was not disrupted, because its pods have not left. The reason may follow.
+///
+/// The log and the state store these words as the code of such a failure, so they never change.
 pub const NOT_DRAINED: &str = "it was not drained";
 
 /// The beginning of the failure of a node that was not disrupted, because its gate had closed again.

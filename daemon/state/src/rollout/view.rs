@@ -198,5 +198,6 @@ fn node(state: &ClusterState, node: &RolloutNode) -> Node {
         progress: progress.into(),
         since_ms: node.since.as_millis(),
         failure: failure.to_owned(),
+        undrained: failure.starts_with(super::NOT_DRAINED),
     }
 }

@@ -5,7 +5,6 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_init::logs::{LogConfig, ProcessLog};
 use muster_kit::{bounded, until};
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
@@ -15,17 +14,17 @@ use muster_transport::endpoint::{self, ClusterTrust, Endpoint, EndpointOptions, 
 use muster_transport::hello;
 use muster_types::wire::MAX_MESSAGE;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
+use muster_units::logs::{LogConfig, ProcessLog};
+use muster_units::units::UnitName;
 use musterd::api::hello::{HelloService, JoinLimiter, TokenValidityCache};
+use musterd::api::local::NodeCalls;
 use musterd::api::node::NodeService;
-use musterd::health::node_status::NodeStatusProvider;
-use musterd::health::status::StatusWriter;
-use musterd::machine::calls::NodeCalls;
-use musterd::membership::instances::CallerInstances;
+use musterd::disruption::participant::Participant;
+use musterd::machine::node_paths::NodePaths;
 use musterd::raft::controllers::voters;
 use musterd::raft::{self, RaftGroup, StartError};
-use musterd::releases::NodeReleases;
-use musterd::rollout::disruptions::DisruptionExecutor;
-use musterd::startup::node_paths::NodePaths;
+use musterd::status::StatusWriter;
+use musterd::status::{LocalNode, MUSTERD};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -90,25 +89,21 @@ impl LabNode {
             trust: self.trust.subscribe(),
         })
         .unwrap();
-        let node_status = NodeStatusProvider {
-            name: self.plan.name.clone(),
-            role: self.plan.role,
-            status: self.status.reader(),
-            trust: self.trust.subscribe(),
-            endpoint: endpoint.clone(),
-            instances: CallerInstances::default(),
-            own_host: muster_config::HostConfig::default(),
-            blanks: Vec::new(),
-        };
+        let own = Arc::new(LocalNode::new(
+            self.plan.name.clone(),
+            self.plan.role,
+            NodePaths { state_dir: "unused".into(), ..NodePaths::default() },
+            endpoint.clone(),
+            self.trust.subscribe(),
+            self.status.reader(),
+        ));
         // No test reads it, so no file is opened.
-        let log = ProcessLog::new(LogConfig::new("musterd.log".into()));
-        let releases = NodeReleases::new(Path::new("unused"));
-        let (disruptions, _) = DisruptionExecutor::new(NodePaths::default(), releases.clone());
-        let node_calls = Arc::new(NodeCalls::new(node_status, log, disruptions, releases));
+        own.add_log(UnitName::new(MUSTERD), ProcessLog::new(LogConfig::new("musterd.log".into())));
+        let node_calls = Arc::new(NodeCalls::new(Arc::new(Participant::new(Arc::clone(&own)).0)));
         let (rejections, _) = mpsc::channel(64);
         let hello_service = Arc::new(HelloService {
             admins: Vec::new(),
-            node_status: Arc::clone(&node_calls.status),
+            node: own,
             status: self.status.clone(),
             token: self.plan.token.clone(),
             deleted_token: None,

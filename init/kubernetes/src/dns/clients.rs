@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use muster_init::facts::is_container_interface;
 use muster_types::rate::RateLimiter;
+use muster_units::facts::is_container_interface;
 use tokio::time::Instant;
 
 use crate::spec::NodeSpec;

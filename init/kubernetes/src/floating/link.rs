@@ -3,9 +3,9 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use muster_init::facts::is_container_interface;
 use muster_machine::netlink;
 use muster_types::Subnet;
+use muster_units::facts::is_container_interface;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 

@@ -20,9 +20,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
-use muster_init::facts::is_container_interface;
 use muster_types::Subnet;
 use muster_types::pod_network::PodRouting;
+use muster_units::facts::is_container_interface;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 

@@ -164,7 +164,7 @@ impl PolicyEnforcer {
             sources.render(&specs, &versions),
             connections::end_with_leases(&conntrack, loaded.subscribe()),
             sources.end_gaps(&specs, &conntrack, &repaired),
-            self.keep_tables(sources, versions.subscribe(), (&loaded, &repaired), report)
+            self.keep_tables(sources, versions.subscribe(), &loaded, &repaired, report)
         );
     }
 
@@ -193,7 +193,8 @@ impl PolicyEnforcer {
         &mut self,
         sources: &Sources,
         mut versions: Receiver<Option<Arc<Version>>>,
-        (loaded, repaired): (&Sender<Option<Leases>>, &Notify),
+        loaded: &Sender<Option<Leases>>,
+        repaired: &Notify,
         report: &impl Fn(PolicyStatus),
     ) {
         let mut logged = Vec::new();

@@ -179,7 +179,7 @@ impl DebugContainers {
         let ((sender, events), mut task) = (mpsc::channel(MAX_QUEUED), JoinSet::new());
         task.spawn(async move {
             let Registration { containers, id } = &registration;
-            let run = Box::pin(containers.run(id, &request, (secret, input), &sender));
+            let run = Box::pin(containers.run(id, &request, secret, input, &sender));
             let ended = timeout(request.ttl, run).await.unwrap_or_else(|_| {
                 let ttl = request.ttl;
                 Err(io::Error::other(format!(
@@ -206,7 +206,8 @@ impl DebugContainers {
         &self,
         id: &str,
         request: &DebugRequest,
-        (secret, input): ([u8; 16], mpsc::Receiver<DebugInput>),
+        secret: [u8; 16],
+        input: mpsc::Receiver<DebugInput>,
         events: &Events,
     ) -> io::Result<i32> {
         let image = &request.image;

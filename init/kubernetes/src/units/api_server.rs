@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use muster_init::units::version_rules::etcd_reports_progress;
-use muster_init::units::{UnitName, etcd};
 use muster_types::ETCD_CLIENT_PORT;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
+use muster_units::units::version_rules::etcd_reports_progress;
+use muster_units::units::{UnitName, etcd};
 use serde_json::{Value, json};
 
 use super::authorization;

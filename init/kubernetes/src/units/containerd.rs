@@ -1,8 +1,8 @@
 //! containerd, apart from any other one on the machine. Containers keep running while it restarts.
 
-use muster_init::supervisor::Privileges;
-use muster_init::units::UnitName;
 use muster_types::kubernetes::CONTAINERD;
+use muster_units::supervisor::Privileges;
+use muster_units::units::UnitName;
 use serde_json::json;
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe};

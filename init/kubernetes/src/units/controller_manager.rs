@@ -1,7 +1,7 @@
 //! kube-controller-manager. It runs on every control-plane node, and elects a leader.
 
-use muster_init::units::UnitName;
 use muster_types::kubernetes::CONTROLLER_MANAGER;
+use muster_units::units::UnitName;
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::spec::KeyFile::{self, Authority, AuthorityKey, ServiceAccountKey, SigningAuthority};

@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
-use muster_init::supervisor::Privileges;
-use muster_init::units::ProgramVersion;
-use muster_init::units::UnitName;
 use muster_types::kubernetes::{CommandLineFlags, UnitDescriptor};
+use muster_units::supervisor::Privileges;
+use muster_units::units::ProgramVersion;
+use muster_units::units::UnitName;
 use serde_json::json;
 use zeroize::Zeroizing;
 

@@ -5,11 +5,11 @@ use std::fs;
 use std::io;
 use std::process::Output;
 
-use muster_init::supervisor::Privileges;
 use muster_types::UnitDocuments;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CONTAINERD, CommandLineFlags, KUBELET};
 use muster_types::text::sanitize;
+use muster_units::supervisor::Privileges;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 

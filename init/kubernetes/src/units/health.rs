@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use muster_init::units::ProgramVersion;
-use muster_init::units::UnitHealth::{self, Healthy, Silent, Waiting};
+use muster_units::units::ProgramVersion;
+use muster_units::units::UnitHealth::{self, Healthy, Silent, Waiting};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;

@@ -1,9 +1,9 @@
 //! kubelet. Its directory is the usual one, `/var/lib/kubelet`, because storage drivers expect that.
 
-use muster_init::supervisor::Privileges;
-use muster_init::units::UnitName;
 use muster_types::Role;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
+use muster_units::supervisor::Privileges;
+use muster_units::units::UnitName;
 use serde_json::{Value, json};
 
 use super::definition::{CIPHER_SUITES, Renderer, StartDependency, UnitDefinition, UnitProbe};

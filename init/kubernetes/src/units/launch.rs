@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
-use muster_init::supervisor::{CommandSpec, ProcessSpec, StartRefusal};
-use muster_init::units::ProgramVersion;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, CommandLineFlags, KUBELET, PROXY, SCHEDULER,
 };
+use muster_units::supervisor::{CommandSpec, ProcessSpec, StartRefusal};
+use muster_units::units::ProgramVersion;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -24,9 +24,9 @@ mod version;
 use std::io;
 use std::path::PathBuf;
 
-use muster_init::units::ProgramVersion;
 use muster_types::Role;
 use muster_types::kubernetes::{ClusterNetwork, PROXY, is_worker_unit};
+use muster_units::units::ProgramVersion;
 
 use crate::host::KubernetesHost;
 

@@ -5,11 +5,11 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use muster_init::supervisor::Privileges;
-use muster_init::units::ProgramVersion;
-use muster_init::units::UnitName;
 use muster_types::Subnet;
 use muster_types::kubernetes::{CommandLineFlags, PROXY, UnitDescriptor};
+use muster_units::supervisor::Privileges;
+use muster_units::units::ProgramVersion;
+use muster_units::units::UnitName;
 
 use super::definition::{Renderer, StartDependency, UnitDefinition, UnitProbe};
 use crate::host::{KubernetesHost, failed};

@@ -1,7 +1,7 @@
 //! kube-scheduler. It runs on every control-plane node, and elects a leader.
 
-use muster_init::units::UnitName;
 use muster_types::kubernetes::SCHEDULER;
+use muster_units::units::UnitName;
 
 use super::definition::{StartDependency, UnitDefinition, UnitProbe, own_user};
 use crate::spec::KeyFile;

@@ -6,6 +6,7 @@ use muster_types::Role;
 use muster_types::kubernetes::{
     API_SERVER, CONTAINERD, CommandLineFlags, KUBELET, PROXY, SCHEDULER, UNITS,
 };
+use similar::{ChangeTag, TextDiff};
 
 use super::version::{
     RunningUnit, check_rollout, check_upgrade, needs_stages, parse, skew_problems, skew_warnings,
@@ -88,18 +89,30 @@ fn golden_text(minor: u32) -> String {
     text
 }
 
+/// The golden file has the text of the oldest minor version, and then the lines that each later one changes.
 #[test]
 fn each_minor_version_gets_its_flags() {
-    for minor in MINORS {
-        let path = format!("{}/src/units/golden/1.{minor}.txt", env!("CARGO_MANIFEST_DIR"));
-        let text = golden_text(minor);
-        if std::env::var_os(BLESS).is_some() {
-            fs::write(&path, &text).unwrap();
+    let mut text = format!("## 1.{}\n{}", MINORS.start(), golden_text(*MINORS.start()));
+    for minor in MINORS.skip(1) {
+        writeln!(text, "\n## 1.{minor}").unwrap();
+        let (before, now) = (golden_text(minor - 1), golden_text(minor));
+        let (difference, mut heading) = (TextDiff::from_lines(&before, &now), "");
+        for change in difference.iter_all_changes() {
+            match change.tag() {
+                ChangeTag::Equal if change.value().starts_with("# ") => heading = change.value(),
+                ChangeTag::Equal => {}
+                tag => write!(text, "{}{tag} {}", std::mem::take(&mut heading), change.value())
+                    .unwrap(),
+            }
         }
-        let golden = fs::read_to_string(&path).unwrap_or_default();
-        let difference = golden.lines().zip(text.lines()).find(|(old, new)| old != new);
-        assert!(golden == text, "{path} differs at {difference:?}; run this test with {BLESS}=1");
     }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/units/golden.txt");
+    if std::env::var_os(BLESS).is_some() {
+        fs::write(path, &text).unwrap();
+    }
+    let golden = fs::read_to_string(path).unwrap_or_default();
+    let difference = golden.lines().zip(text.lines()).find(|(old, new)| old != new);
+    assert!(golden == text, "{path} differs at {difference:?}; run this test with {BLESS}=1");
 }
 
 #[test]
@@ -286,7 +299,7 @@ fn a_unit_outside_the_skew_policy_is_named_with_the_api_server_that_it_does_not_
 
 #[test]
 fn a_rollout_keeps_the_skew_policy_after_the_control_plane_and_at_its_end() {
-    let version = |minor| muster_init::units::ProgramVersion { major: 1, minor, patch: 0 };
+    let version = |minor| muster_units::units::ProgramVersion { major: 1, minor, patch: 0 };
     let check = |worker, nodes: &[&'static str], target, allows_downgrade| {
         let unit = |node, name, minor| RunningUnit { node, name, version: version(minor) };
         let units = [
@@ -319,7 +332,7 @@ fn a_rollout_keeps_the_skew_policy_after_the_control_plane_and_at_its_end() {
 
 #[test]
 fn only_a_new_minor_version_for_the_control_plane_comes_in_stages() {
-    let version = |minor| muster_init::units::ProgramVersion { major: 1, minor, patch: 0 };
+    let version = |minor| muster_units::units::ProgramVersion { major: 1, minor, patch: 0 };
     let needs = |server, kubelet, node| {
         let unit = |node, name, minor| RunningUnit { node, name, version: version(minor) };
         let units = [

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use muster_init::logs::{LogConfig, ProcessLog};
-use muster_init::supervisor::{
-    ProcessPhase, ProcessStatus, SupervisionPolicy, Supervisor, SupervisorStopped, SupervisorTask,
-};
-use muster_init::units::ProgramVersion;
-use muster_init::units::{UnitHealth, UnitStatus};
 use muster_types::UnitDocuments;
 use muster_types::error::chain;
 use muster_types::kubernetes::{API_SERVER, CommandLineFlags, KUBELET};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::text::sanitize;
+use muster_units::logs::{LogConfig, ProcessLog};
+use muster_units::supervisor::{
+    ProcessPhase, ProcessStatus, SupervisionPolicy, Supervisor, SupervisorStopped, SupervisorTask,
+};
+use muster_units::units::ProgramVersion;
+use muster_units::units::{UnitHealth, UnitStatus};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::sync::watch;

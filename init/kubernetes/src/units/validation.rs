@@ -7,9 +7,9 @@
 use std::io;
 use std::path::Path;
 
-use muster_init::supervisor::Privileges;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::text::sanitize;
+use muster_units::supervisor::Privileges;
 
 use crate::program;
 

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_init::units::ProgramVersion;
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET, PROXY};
 use muster_types::text::quoted;
+use muster_units::units::ProgramVersion;
 
 use crate::minors::{self, MINORS};
 

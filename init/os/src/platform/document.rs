@@ -23,8 +23,8 @@ pub(super) fn parse(name: &str, bytes: &[u8]) -> Result<Value, String> {
     if bytes.len() > MAX_DOCUMENT {
         return Err(format!("{name} has more than {MAX_DOCUMENT} bytes"));
     }
-    let text = str::from_utf8(bytes).map_err(|_| format!("{name} is not text in UTF-8"))?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text =
+        &muster_config::decode_text(bytes).map_err(|_| format!("{name} is not text in UTF-8"))?;
     let value =
         serde_json::from_str(text).or_else(|_| serde_saphyr::from_str(text)).map_err(|error| {
             let place = error.location().map(|place| format!(" in line {}", place.line()));

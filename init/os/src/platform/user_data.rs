@@ -4,14 +4,14 @@ use std::io::Read as _;
 
 use data_encoding::BASE64_NOPAD;
 use flate2::read::MultiGzDecoder;
-use muster_config::MAX_BYTES;
+use muster_config::{MAX_BYTES, decode_text};
 
 use super::kind::Platform;
 
 /// Bytes of an encoded form. Base64 adds a third, and may be applied twice.
 const MAX_ENCODED: usize = 2 * MAX_BYTES;
 
-/// Encodings around each other: the platform's, and the operator's base64 of gzip of UTF-16.
+/// Encodings around each other: the platform's, and the operator's base64 of gzip.
 const MAX_LAYERS: usize = 4;
 
 /// First bytes of what other systems take as user data.
@@ -26,7 +26,7 @@ const FOREIGN: [(&str, &str); 5] = [
 /// Returns `node.yaml`, or the reason against it.
 pub(super) fn decode(platform: Platform, bytes: Option<Vec<u8>>) -> Result<String, String> {
     let bytes = unwrap("the user data", bytes.unwrap_or_default())?;
-    let text = String::from_utf8(bytes)
+    let text = decode_text(&bytes)
         .map_err(|_| "the user data is not text; give node.yaml as it is, or in gzip or base64")?;
     if text.trim().is_empty() {
         let place = match platform {
@@ -48,7 +48,7 @@ pub(super) fn decode(platform: Platform, bytes: Option<Vec<u8>>) -> Result<Strin
     }
 }
 
-/// Removes gzip, base64 and byte order marks. A document has a colon, so it is never taken for base64.
+/// Removes gzip and base64. A document has a colon, so it is never taken for base64.
 pub(super) fn unwrap(name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     let too_large = || format!("{name} is too large: it may have {MAX_BYTES} bytes");
     for _ in 0..=MAX_LAYERS {
@@ -61,11 +61,6 @@ pub(super) fn unwrap(name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, String> 
                     "{name} is damaged gzip; if the platform takes only text, encode it in base64"
                 )
             })?,
-            [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
-            // As the `>` of Windows PowerShell writes it.
-            [0xff, 0xfe, rest @ ..] => {
-                from_utf16(rest).ok_or_else(|| format!("{name} is damaged UTF-16"))?
-            }
             _ => match from_base64(&bytes) {
                 Some(inner) => inner,
                 None if bytes.len() > MAX_BYTES => return Err(too_large()),
@@ -82,14 +77,8 @@ fn gunzip(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(inner)
 }
 
-fn from_utf16(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    let units: Vec<_> = pairs.iter().copied().map(u16::from_le_bytes).collect();
-    String::from_utf16(&units).ok().map(String::into_bytes)
-}
-
 fn from_base64(bytes: &[u8]) -> Option<Vec<u8>> {
-    let digits: String = str::from_utf8(bytes).ok()?.split_ascii_whitespace().collect();
+    let digits: String = decode_text(bytes).ok()?.split_ascii_whitespace().collect();
     let inner = BASE64_NOPAD.decode(digits.trim_end_matches('=').as_bytes()).ok()?;
     (!inner.is_empty()).then_some(inner)
 }

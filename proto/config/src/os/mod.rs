@@ -154,12 +154,24 @@ impl HostConfig {
     /// Returns only the settings that take effect at a boot. An empty one counts as absent.
     #[must_use]
     pub fn at_boot(&self) -> Self {
+        // No `..`: a new field must be put on one side.
+        let Self {
+            interfaces: _,
+            nameservers: _,
+            search_domains: _,
+            time_servers: _,
+            env,
+            modules,
+            kernel_args,
+            disks,
+            extensions,
+        } = self.clone();
         Self {
-            env: self.env.clone().filter(|all| !all.is_empty()),
-            modules: self.modules.clone().filter(|all| !all.is_empty()),
-            kernel_args: self.kernel_args.clone().filter(|all| !all.is_empty()),
-            disks: self.disks.clone().filter(|all| !all.is_empty()),
-            extensions: self.extensions.clone().filter(|all| !all.is_empty()),
+            env: env.filter(|all| !all.is_empty()),
+            modules: modules.filter(|all| !all.is_empty()),
+            kernel_args: kernel_args.filter(|all| !all.is_empty()),
+            disks: disks.filter(|all| !all.is_empty()),
+            extensions: extensions.filter(|all| !all.is_empty()),
             ..Self::default()
         }
     }

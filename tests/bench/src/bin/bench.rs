@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use clap::Parser;
 use muster_bench::machine::BenchMachine;
 use muster_bench::measurement::BenchReport;
-use muster_bench::{BenchRun, BenchSection, SECTIONS, charts, say};
+use muster_bench::{BenchRun, BenchSection, SECTIONS, say};
 
 /// Measures Muster next to etcd, serf and kubeadm in namespaces of this machine, as root.
 #[derive(Debug, Parser)]
@@ -21,9 +21,6 @@ struct Args {
     /// Print every measurement as JSON instead of a table
     #[arg(long)]
     json: bool,
-    /// Draw charts of the measurements into this directory
-    #[arg(long, value_name = "DIR")]
-    charts: Option<std::path::PathBuf>,
     /// List the sections
     #[arg(long)]
     list: bool,
@@ -57,9 +54,6 @@ fn main() -> Result<ExitCode> {
         bench.run(section);
     }
     let report = bench.report;
-    if let Some(directory) = &args.charts {
-        charts::draw(&report, directory)?;
-    }
     if args.json {
         writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?;
     } else {

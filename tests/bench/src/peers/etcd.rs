@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use muster_init::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient, MemberHealth};
-use muster_init::units::etcd::credentials::{CredentialPaths, write};
-use muster_init::units::etcd::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::leaf::{self, CertificateProfile, KeyPair};
 use muster_pki::{CertificateDer, Zeroizing};
 use muster_types::{ClusterId, NodeName};
+use muster_units::units::etcd::client::{EtcdCallTimeouts, EtcdTls, MemberClient, MemberHealth};
+use muster_units::units::etcd::credentials::{CredentialPaths, write};
+use muster_units::units::etcd::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::time::sleep;

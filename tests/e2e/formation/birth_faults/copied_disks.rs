@@ -8,8 +8,8 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, scenario, until};
+use musterd::machine::state_dir::StateDir;
 use musterd::startup::prepare;
-use musterd::startup::state_dir::StateDir;
 
 use super::founders::Founders;
 

@@ -12,8 +12,8 @@ use muster_tests::ctl::{CommandOutput, binary};
 use muster_tests::lab::LabProcess;
 use muster_tests::{ClusterPlan, Lab, LabCluster, until};
 use muster_types::ClusterId;
+use musterd::machine::state_dir::StateDir;
 use musterd::startup::prepare;
-use musterd::startup::state_dir::StateDir;
 use serde_json::Value;
 
 /// Timeout for a process to reach its fail point.

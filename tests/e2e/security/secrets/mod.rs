@@ -20,7 +20,7 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::secrets::{KnownSecret, PacketCapture, ProcessWatch, changed_since, files};
 use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, scenario, until};
-use musterd::membership::NodeMembership;
+use musterd::machine::membership_file::NodeMembership;
 use musterd::raft::types::RaftStorage;
 use openraft::{EntryPayload, RaftLogReader as _};
 use serde_json::{Value, json};

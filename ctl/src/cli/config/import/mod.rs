@@ -93,16 +93,12 @@ impl Import {
             .control_planes
             .or([7, 5, 3, 1].into_iter().find(|count| usize::from(*count) <= named))
             .unwrap_or(3);
-        let cluster = self.options.write(
-            (&name, founders),
-            &ContextStore::of_user()?,
-            endpoints,
-            |plan| {
+        let cluster =
+            self.options.write(&name, founders, &ContextStore::of_user()?, endpoints, |plan| {
                 let mut documents = render::node_files(&plan.document()?, &birth, &machines)?;
                 documents.push((super::files::SINGLE_FILE, settings.into()));
                 Ok(documents)
-            },
-        )?;
+            })?;
         // A base has the same findings for each of its nodes.
         let fields: BTreeSet<_> = machines.into_iter().flat_map(|one| one.findings).collect();
         let view = Imported { cluster, founders, fields };

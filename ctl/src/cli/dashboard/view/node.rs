@@ -58,7 +58,7 @@ pub(super) fn draw(model: &Model, frame: &mut Frame<'_>, area: Rect) -> Extent {
         mark(line, area.width);
     }
     Section { key: "j", ..Section::new("Units", stale, lines) }.draw(frame, for_units);
-    processes(model, node, 0, (frame, for_processes), "p");
+    processes(model, node, 0, frame, for_processes, "p");
     Extent { last, height }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn draw_processes(model: &Model, frame: &mut Frame<'_>, area: Rect) -
     model
         .node
         .as_ref()
-        .map_or_else(Extent::default, |node| processes(model, node, position, (frame, area), "j"))
+        .map_or_else(Extent::default, |node| processes(model, node, position, frame, area, "j"))
 }
 
 fn summary(model: &Model, node: &OpenNode, width: u16) -> Lines {
@@ -168,7 +168,8 @@ fn processes(
     model: &Model,
     node: &OpenNode,
     position: usize,
-    (frame, area): (&mut Frame<'_>, Rect),
+    frame: &mut Frame<'_>,
+    area: Rect,
     key: &'static str,
 ) -> Extent {
     let filter = &model.navigation.current.filter;

@@ -7,7 +7,7 @@ use std::path::Path;
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
 use muster_os::paths::CONFIG;
-use muster_os::run::{mount, names_in, read_text, run, settle, write_file};
+use muster_os::run::{mount, mounted_type, names_in, read_text, run, settle, write_file};
 use muster_os::seed::Seed;
 use muster_os::space::{StateRoom, keeper};
 use muster_os::stored::{MachineDefinition, token_id};
@@ -32,10 +32,7 @@ pub(crate) fn prepare() -> Result<(), String> {
     }
     let system = if is_live() { Ok(None) } else { open_disk().map(Some) };
     let system = tpm::end_unsealing().and(system);
-    let mounts = read_text("/proc/self/mounts");
-    for point in
-        [CONFIG, "/var"].into_iter().filter(|point| !mounts.contains(&format!(" {point} ")))
-    {
+    for point in [CONFIG, "/var"].into_iter().filter(|point| mounted_type(point).is_none()) {
         mount("tmpfs", point, "tmpfs", "mode=0755")?;
     }
     let outcome = match system {

@@ -1,0 +1,159 @@
+//! This node's part in a dry run of a configuration: the settings that it could not make. Changes nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_config::{ClusterConfig, HostConfig, ManifestSource, NodeSettings};
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::units;
+use muster_messages::operator as wire;
+use muster_os::stored::MachineDefinition;
+use muster_types::Role;
+use muster_types::kubernetes::CommandLineFlags;
+use muster_units::units::UnitName;
+use muster_units::units::etcd::{self, EtcdProgram};
+use tonic::Status;
+
+use super::NodeCalls;
+use super::reply::blocking;
+use crate::config::agreed;
+use crate::kubernetes::{dns_loops, floating, manifest_files};
+use crate::machine::state_dir::StateDir;
+use crate::releases::uploads;
+
+impl NodeCalls {
+    /// Only checks the configuration. A node applies it from the replicated state.
+    pub(super) async fn apply_config(
+        &self,
+        request: wire::ApplyConfigRequest,
+    ) -> Result<wire::NodeConfigStatus, Status> {
+        let files = request.files.into_iter().map(|file| (file.name, file.text)).collect();
+        let config = ClusterConfig::parse(&files)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let (settings, paths) =
+            (config.settings(&self.node.name, self.node.role), Arc::clone(&self.node.paths));
+        let ineffective =
+            agreed::ineffective(&settings, self.node.role, paths.kubernetes.is_some());
+        let mut problems = agreed::refused(&settings);
+        problems.extend(Box::pin(self.unit_problems(&settings)).await);
+        problems.extend(Box::pin(self.etcd_problem(&settings.etcd_flags)).await);
+        if self.node.role == Role::ControlPlane && paths.kubernetes.is_some() {
+            let (mut manifests, store) =
+                (config.manifests(), self.participant.releases.store().clone());
+            // This node fetches an upload only once the configuration has it.
+            manifests.retain(|manifest| {
+                !matches!(&manifest.source, ManifestSource::Upload(digest)
+                    if !digest.parse().is_ok_and(|digest| uploads::is_held(&store, &digest)))
+            });
+            problems
+                .extend(blocking(move || manifest_files::load(&manifests, &store)).await?.problems);
+        }
+        problems
+            .extend(dns_loops::problems(&self.node.status, &settings.kubernetes.dns.server).await);
+        if let Some(group) = self.node.status.group() {
+            let wanted = settings.kubernetes.api_access.floating.clone();
+            problems.extend(floating::foresee_problems(wanted, group.state()).await);
+        }
+        if muster_os::paths::is_muster_os() {
+            let host = settings.host.clone();
+            problems.extend(blocking(move || muster_os::host::foresee_problems(&host)).await?);
+        }
+        let node_file = self.replaced_settings(&settings.host).await?;
+        let devices = settings.devices.clone();
+        problems.extend(blocking(move || agreed::missing_devices(&devices)).await?);
+        let resources = agreed::resources(settings, paths.kubernetes.is_some());
+        problems.extend(
+            blocking(move || {
+                muster_units::settings::foresee_problems(&resources, &paths.state_dir)
+            })
+            .await?,
+        );
+        let problems = agreed::problem_messages(problems, ineffective);
+        Ok(wire::NodeConfigStatus { problems, node_file, ..Default::default() })
+    }
+
+    /// Returns the machine's own values of the fields that the cluster sets; `None` if they cannot be read.
+    async fn replaced_settings(
+        &self,
+        cluster: &HostConfig,
+    ) -> Result<Option<wire::NodeFileSettings>, Status> {
+        // There the file may have been replaced since the start, and a platform may add its network.
+        let own = if muster_os::paths::is_muster_os() {
+            let read = || {
+                MachineDefinition::new(MachineDefinition::stored().ok()?.node_file).config().ok()
+            };
+            blocking(read).await?.map(|config| config.host)
+        } else {
+            Some(self.node.own_host.clone())
+        };
+        let replaced = cluster.values();
+        Ok(own.map(|own| {
+            let values =
+                own.as_written().into_iter().filter(|(path, _)| replaced.contains_key(path));
+            let values =
+                values.map(|(path, value)| wire::ConfigValue { path, value: value.to_string() });
+            wire::NodeFileSettings { values: values.collect(), ..Default::default() }
+        }))
+    }
+
+    /// Lets the programs of Kubernetes check their flags and documents.
+    async fn unit_problems(&self, settings: &NodeSettings) -> BTreeMap<String, String> {
+        let (paths, mut problems) = (&self.node.paths, BTreeMap::new());
+        let network = self
+            .node
+            .status
+            .get(|node| Some(node.kubernetes.specs.as_ref()?.borrow().network.clone()));
+        let (Some(programs), Some(network)) = (&paths.kubernetes, network) else { return problems };
+        let host = KubernetesHost::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
+        for unit in units::of_node(self.node.role, &network) {
+            let flags =
+                &settings.kubernetes.flags.get(unit.name.as_str()).cloned().unwrap_or_default();
+            let name = &self.node.name;
+            for (flag, port) in unit.busy_ports(flags, &self.present_flags(unit.name)) {
+                problems.insert(
+                    format!("{} --{flag}", unit.name),
+                    format!(
+                        "TCP port {port} is in use; see `musterctl netstat --listening -n {name}`"
+                    ),
+                );
+            }
+            if !flags.is_empty()
+                && let Err(error) = unit.check_flags(&host, flags).await
+            {
+                problems.insert(unit.name.to_string(), error.to_string());
+            }
+            // With `criSocket` the node has no containerd of its own.
+            if self.node.status.get(|node| node.units.contains_key(&unit.name))
+                && let Err((setting, why)) = units::check_documents(
+                    &host,
+                    unit.name.as_str(),
+                    &settings.kubernetes.documents,
+                    flags,
+                )
+                .await
+            {
+                problems.insert(format!("{} {setting}", unit.name), why);
+            }
+        }
+        problems
+    }
+
+    async fn etcd_problem(&self, flags: &CommandLineFlags) -> Option<(String, String)> {
+        if flags.is_empty() || self.node.role != Role::ControlPlane {
+            return None;
+        }
+        let program = self.node.paths.etcd.clone().or_else(|| etcd::on_path(EtcdProgram::Etcd))?;
+        let checked =
+            etcd::extra_flags::check(&program, flags, &self.present_flags(etcd::NAME)).await;
+        Some((etcd::NAME.to_string(), checked.err()?))
+    }
+
+    /// Returns the flags that a unit may be running with. Until its restart, it has the ports of an earlier version.
+    fn present_flags(&self, unit: UnitName) -> Vec<CommandLineFlags> {
+        self.node.status.get(|node| {
+            let (agreed, started) =
+                (node.config.flags.get(unit.as_str()), node.kubernetes.started_flags.get(&unit));
+            agreed.into_iter().chain(started).cloned().collect()
+        })
+    }
+}

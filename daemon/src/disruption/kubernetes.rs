@@ -1,0 +1,344 @@
+//! The programs of Kubernetes in a release: which ones this node runs, and its checks before an upgrade.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use muster_boot::{BootPhase, BootSlot, BootSlots, BootStatus, EarlierRelease};
+use muster_files::{PRIVATE_MODE, replace_if_changed};
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::spec::NodeSpec;
+use muster_kubernetes::units::UnitDefinition;
+use muster_kubernetes::{release, release_runtime, units};
+use muster_release::Digest;
+use muster_state::feature_level::SUPPORTED;
+use muster_types::Role;
+use muster_types::error::chain;
+use muster_types::kubernetes::{KUBELET, PROGRAMS, UpgradeStage};
+use muster_units::units::ProgramVersion;
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::former_programs;
+use super::left_releases::LeftReleases;
+use crate::machine::node_paths::NodePaths;
+use crate::machine::state_dir::StateDir;
+use crate::process::version::VERSION;
+use crate::releases::NodeReleases;
+
+/// File in the state directory that names the last good release with Kubernetes: a line each for its slot and its
+/// digest. Later lines are ignored.
+const KEPT: &str = "kubernetes-release";
+
+/// Directory for the copy of a program that is being checked, in that of Kubernetes.
+const CANDIDATE: &str = "candidate";
+
+/// Makes the units run the programs of the running release, as far as its upgrade has come.
+///
+/// If an administrator has replaced the installed `musterd`, no release runs any more. The programs of the last one then
+/// stay, until the installed ones are as new.
+pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Result<(), String> {
+    let former = former_programs::directory(&paths.state_dir);
+    let read =
+        move || (programs(&paths), former_programs::stage(&paths.state_dir), running_slot(&paths));
+    let select = async {
+        let (programs, stage, slot) = spawn_blocking(read).await?;
+        let mut programs = programs.map_err(io::Error::other)?;
+        release::select(programs.as_ref().map(|(directory, _)| directory.as_path())).await?;
+        if matches!(programs, Some((_, false))) && units::is_installed_up_to_date(host).await {
+            programs = None;
+            release::select(None).await?;
+        }
+        // The runtime of the last release stays with its Kubernetes.
+        let programs = programs.map(|(directory, _)| directory);
+        release_runtime::select(host, programs.as_ref().or(slot.as_ref()).map(PathBuf::as_path))?;
+        let stage = stage.filter(|_| programs.is_some());
+        let Some(stage) = stage else { return Ok(()) };
+        release::select_former(Some(&former)).await?;
+        release::set_stage(stage)
+    };
+    select.await.map_err(|error| error.to_string())
+}
+
+/// Returns the directory of the running release; `None` for the installed `musterd`. Blocks.
+fn running_slot(paths: &NodePaths) -> Option<PathBuf> {
+    let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok()?;
+    slots.program(slots.status().ok()?.slot, muster_boot::MUSTERD)?.parent().map(PathBuf::from)
+}
+
+/// Keeps the present programs for the units after this stage, before a release is installed. Blocks.
+pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), String> {
+    let in_use = programs(paths)?.filter(|(_, is_running)| *is_running || release::is_selected());
+    let in_use = in_use.as_ref().map(|(directory, _)| directory.as_path());
+    let kept = former_programs::keep(&paths.state_dir, in_use, stage);
+    // Without stages the former programs are deleted, so no unit must look for them.
+    kept.and_then(|()| {
+        if stage == UpgradeStage::Kubelets && release::is_selected() {
+            release::set_stage(stage)
+        } else {
+            Ok(())
+        }
+    })
+    .map_err(|error| format!("cannot keep the present programs of Kubernetes: {error}"))
+}
+
+/// Returns the slot whose Kubernetes the units get at a start. It is idle if an administrator has replaced `musterd`.
+pub(super) fn slot_in_use(slots: &BootSlots, state_dir: &Path) -> Result<Option<BootSlot>, String> {
+    let Some((directory, _)) = programs_in(slots, state_dir)? else { return Ok(None) };
+    let is_there = |slot: &BootSlot| slots.program(*slot, KUBELET) == Some(directory.join(KUBELET));
+    Ok([BootSlot::A, BootSlot::B].into_iter().find(is_there))
+}
+
+/// Returns the directory of a release with Kubernetes, and true if that is the running one. Blocks.
+fn programs(paths: &NodePaths) -> Result<Option<(PathBuf, bool)>, String> {
+    let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED);
+    slots.map_or(Ok(None), |slots| programs_in(&slots, &paths.state_dir))
+}
+
+/// Like [`programs`]. An unreadable record is an error, because the installed programs may be older than the last ones.
+/// Repeats [`record_good`], which a kill or a full disk may have prevented.
+fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, bool)>, String> {
+    let unknown = |why: String| {
+        format!(
+            "cannot find the last release with Kubernetes: {why}; if the file is damaged, install the \
+             cluster's version of Kubernetes on this machine, then remove the file \
+             (Muster OS: `musterctl reset` the node)"
+        )
+    };
+    let path = state_dir.join(KEPT);
+    let kept = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|error| unknown(format!("cannot read {}: {error}", path.display()))),
+    };
+    let status = match slots.status() {
+        Ok(status) => status,
+        // No release has brought other programs.
+        Err(_) if kept.as_ref().is_ok_and(Vec::is_empty) => return Ok(None),
+        Err(error) => return Err(unknown(chain(&error))),
+    };
+    let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
+    // A switch has chosen this slot. An administrator's replacement leaves no previous release.
+    let is_chosen = status.slot != BootSlot::Installed
+        || (status.good == status.slot && status.previous.is_some());
+    if is_chosen && status.phase == BootPhase::Good {
+        record_good(state_dir, slots, &status);
+    }
+    if is_chosen || matches!(status.phase, BootPhase::OnTrial { .. }) {
+        return Ok(directory(status.slot).map(|directory| (directory, true)));
+    }
+    let kept = kept?;
+    let is_kept = |slot: &BootSlot| {
+        status.others.iter().any(|other| kept.starts_with(encode(*slot, &other.digest).as_bytes()))
+    };
+    let slot = [BootSlot::A, BootSlot::B].into_iter().find(is_kept);
+    Ok(slot.and_then(directory).map(|directory| (directory, false)))
+}
+
+/// Returns the text of [`KEPT`]. A reader compares the start of the file with it.
+fn encode(slot: BootSlot, digest: &Digest) -> String {
+    format!("{slot}\n{digest}\n")
+}
+
+/// The programs that a rollback brings.
+#[derive(Debug)]
+pub(super) struct PreviousPrograms {
+    /// `None` for the installed ones.
+    directory: Option<PathBuf>,
+}
+
+impl PreviousPrograms {
+    /// Returns `None` if this node has no Kubernetes, does not run the release, or cannot leave it. Blocks.
+    pub(super) fn find(paths: &NodePaths, left: &LeftReleases) -> Result<Option<Self>, String> {
+        let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok();
+        let Some(slots) = slots.filter(|_| paths.kubernetes.is_some()) else { return Ok(None) };
+        let Some(EarlierRelease::InSlot(slot, _)) = left.target(&slots)? else { return Ok(None) };
+        let kubelet = slots.program(slot, KUBELET);
+        Ok(Some(Self { directory: kubelet.and_then(|path| path.parent().map(PathBuf::from)) }))
+    }
+
+    /// Makes them the former programs of the units that run the release. Blocks.
+    pub(super) fn provide(&self, state_dir: &Path) -> Result<(), String> {
+        let reached = former_programs::stage(state_dir);
+        let failed =
+            |error: io::Error| format!("cannot provide the former programs of Kubernetes: {error}");
+        former_programs::link(state_dir, self.directory.as_deref(), reached).map_err(failed)?;
+        if reached.is_some() {
+            // The directory is mounted, and units run from it.
+            return Ok(());
+        }
+        let former = former_programs::directory(state_dir);
+        Handle::current().block_on(release::select_former(Some(&former))).map_err(failed)
+    }
+
+    /// Calls [`Self::find`] on a thread that may block.
+    async fn read(paths: &NodePaths, left: LeftReleases) -> Result<Option<Self>, String> {
+        let paths = paths.clone();
+        spawn_blocking(move || Self::find(&paths, &left))
+            .await
+            .map_err(|error| error.to_string())?
+    }
+}
+
+/// Returns the version of Kubernetes that a rollback of this release brings, or the error of reading it. `None` if this
+/// node does not run the release, or cannot leave it.
+pub async fn version_after_rollback(
+    paths: &NodePaths,
+    left: impl Into<LeftReleases>,
+) -> Option<io::Result<ProgramVersion>> {
+    version_in(paths, PreviousPrograms::read(paths, left.into()).await.ok()??.directory).await
+}
+
+/// Returns the version of the programs in a directory, or of the installed ones. `None` without Kubernetes.
+pub(super) async fn version_in(
+    paths: &NodePaths,
+    directory: Option<PathBuf>,
+) -> Option<io::Result<ProgramVersion>> {
+    let installed = paths.kubernetes.as_ref()?;
+    let host = KubernetesHost::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
+    Some(units::version_in(&host, directory).await)
+}
+
+/// Records whether the running release, which is the good one, has Kubernetes. Logs a failure. Blocks.
+pub(super) fn record_good(state_dir: &Path, slots: &BootSlots, status: &BootStatus) {
+    let path = state_dir.join(KEPT);
+    let text = match status.digest.filter(|_| slots.program(status.slot, KUBELET).is_some()) {
+        Some(digest) => encode(status.slot, &digest),
+        None if path.exists() => String::new(),
+        None => return,
+    };
+    if let Err(error) = replace_if_changed(&path, text.as_bytes(), PRIVATE_MODE) {
+        warn!(reason = chain(&error), "cannot record the release of Kubernetes");
+    }
+}
+
+/// Refuses a release whose programs reject the flags of the configuration. Also one without Kubernetes or its runtime, if
+/// this node would return to older programs with it.
+pub(super) async fn check_upgrade(
+    (paths, releases): (&NodePaths, &NodeReleases),
+    digest: &Digest,
+    (role, spec): (Role, &NodeSpec),
+) -> Result<(), String> {
+    let Some(installed) = &paths.kubernetes else { return Ok(()) };
+    let directory = StateDir::kubernetes_in(&paths.state_dir);
+    let host = KubernetesHost::inspect(installed, &directory);
+    let stored = releases.staged(digest).await.ok_or("the release was removed")?;
+    release_runtime::check_return_to_installed(&host, |name| stored.manifest().has_program(name))
+        .await?;
+    let Some(version) = &stored.manifest().kubernetes else {
+        return units::check_return_to_installed(&host).await;
+    };
+    for unit in configured_units(role, spec) {
+        let name = unit.name.as_str();
+        let program = releases.program(digest, name).await.map_err(|error| chain(&error))?;
+        let scratch = directory.join(CANDIDATE);
+        let checked = release::check_flags(&host, (unit, &program), spec, &scratch).await;
+        checked.map_err(|error| refusal(&format!("{name} {version}"), &error))?;
+    }
+    Ok(())
+}
+
+/// Refuses to leave a release if the programs before it reject the flags of the configuration.
+pub(super) async fn check_rollback(
+    paths: &NodePaths,
+    left: LeftReleases,
+    (role, spec): (Role, &NodeSpec),
+) -> Result<(), String> {
+    let Some(installed) = &paths.kubernetes else { return Ok(()) };
+    let Some(previous) = PreviousPrograms::read(paths, left).await? else { return Ok(()) };
+    let directory = StateDir::kubernetes_in(&paths.state_dir);
+    let host = units::without_release(&KubernetesHost::inspect(installed, &directory));
+    for unit in configured_units(role, spec) {
+        let name = unit.name.as_str();
+        let checked = if let Some(slot) = &previous.directory {
+            let (program, scratch) = (slot.join(name), directory.join(CANDIDATE));
+            release::check_flags(&host, (unit, &program), spec, &scratch).await
+        } else {
+            release::check_installed(&host, unit, spec).await
+        };
+        checked.map_err(|error| refusal(&format!("the former {name}"), &error))?;
+    }
+    Ok(())
+}
+
+/// Returns the units whose programs are in releases and have flags or fields of the operator.
+fn configured_units(role: Role, spec: &NodeSpec) -> Vec<&'static UnitDefinition> {
+    units::of_node(role, &spec.network)
+        .filter(|unit| PROGRAMS.contains(&unit.name.as_str()))
+        .filter(|unit| {
+            spec.flags.get(unit.name.as_str()).is_some_and(|flags| !flags.is_empty())
+                || unit.name.as_str() == KUBELET && spec.documents.kubelet.is_some()
+        })
+        .collect()
+}
+
+fn refusal(program: &str, error: &io::Error) -> String {
+    format!(
+        "{program} does not start with the configuration: {error}; change it with `musterctl config edit`"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_boot::TrialLimits;
+
+    use super::super::test_slots;
+    use super::*;
+
+    /// The bug: after a kill between the confirmation and the record, the node ran the Kubernetes that it had left.
+    #[test]
+    fn a_switch_holds_although_its_kubernetes_was_not_recorded() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, digest) = (temporary.path(), Digest::from_bytes([7; 32]));
+        let [installed, upgraded] =
+            [BootSlot::Installed, BootSlot::A].map(|slot| test_slots::open(root, slot));
+        let kept = || fs::read_to_string(root.join(KEPT)).unwrap();
+        test_slots::begin_trial(root, digest);
+        upgraded.confirm().unwrap();
+        assert_eq!(programs_in(&upgraded, root), Ok(Some((root.join("slots/a"), true))));
+        assert_eq!(kept(), encode(BootSlot::A, &digest));
+        // `muster-init` could not read the record, and has started the installed program.
+        assert_eq!(programs_in(&installed, root), Ok(Some((root.join("slots/a"), false))));
+
+        let (_, previous) = upgraded.status().unwrap().previous.unwrap();
+        upgraded.switch(&previous.digest, TrialLimits::default()).unwrap();
+        installed.confirm().unwrap();
+        assert_eq!((programs_in(&installed, root), kept()), (Ok(None), String::new()));
+    }
+
+    /// The bug: the units then ran the installed programs, which are those from before all upgrades.
+    #[test]
+    fn a_damaged_boot_record_does_not_downgrade_kubernetes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, record) = (temporary.path(), temporary.path().join("slots/boot.json"));
+        let slots = test_slots::open(root, BootSlot::Installed);
+        fs::create_dir(root.join("slots")).unwrap();
+        fs::write(&record, "damaged").unwrap();
+        assert_eq!(programs_in(&slots, root), Ok(None), "no release had Kubernetes");
+        fs::write(root.join(KEPT), encode(BootSlot::A, &Digest::from_bytes([7; 32]))).unwrap();
+        let error = programs_in(&slots, root).unwrap_err();
+        assert!(error.contains("boot.json") && error.contains("remove the file"), "{error}");
+        fs::remove_file(record).unwrap();
+        assert_eq!(programs_in(&slots, root), Ok(None));
+    }
+
+    #[test]
+    fn the_record_of_the_last_release_with_kubernetes_keeps_its_encoding() {
+        let written = encode(BootSlot::B, &Digest::from_bytes([7; 32]));
+        muster_compat::check("node/kubernetes-release.txt", written.as_bytes());
+    }
+
+    /// The bug: after a replacement of `musterd`, the next upgrade overwrote it. A fallback then downgraded Kubernetes.
+    #[test]
+    fn an_upgrade_spares_the_idle_slot_whose_kubernetes_runs() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, digest) = (temporary.path(), |number| Digest::from_bytes([number; 32]));
+        let slots = test_slots::open(root, BootSlot::Installed);
+        test_slots::install(root, digest(1), None);
+        fs::write(root.join(KEPT), encode(BootSlot::A, &digest(1))).unwrap();
+        for number in [2, 3] {
+            test_slots::install(root, digest(number), slot_in_use(&slots, root).unwrap());
+        }
+        assert_eq!(programs_in(&slots, root), Ok(Some((root.join("slots/a"), false))));
+    }
+}

@@ -1,0 +1,140 @@
+//! This node's part in a rollout: its health, and the disruptions that are ordered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_boot::BootPhase;
+use muster_messages::node::disrupt_reply::Result as Outcome;
+use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
+use muster_messages::operator::BootStatus;
+use tokio::sync::watch;
+
+use super::call_flag::CallFlag;
+use super::order::{Order, OrderKind};
+use super::{DisruptionExecutor, DisruptionProgress};
+use crate::process::clock;
+use crate::releases::NodeReleases;
+use crate::status::LocalNode;
+
+/// Time limit for a voter to apply all committed entries. The leader waits a little longer for the answer.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// This node as a rollout sees it.
+#[derive(Debug)]
+pub struct Participant {
+    pub node: Arc<LocalNode>,
+    /// Releases on this node's disk.
+    pub releases: NodeReleases,
+    pub executor: DisruptionExecutor,
+    pub(crate) call_flag: CallFlag,
+}
+
+impl Participant {
+    /// Returns the participant, and the order to restart `musterd`.
+    pub fn new(node: Arc<LocalNode>) -> (Self, watch::Receiver<bool>) {
+        let releases = NodeReleases::new(&node.paths.state_dir);
+        let (executor, restart) =
+            DisruptionExecutor::new(Arc::clone(&node.paths), releases.clone());
+        (Self { node, releases, executor, call_flag: CallFlag::default() }, restart)
+    }
+
+    /// Returns this node's health.
+    fn health(&self) -> CheckHealthReply {
+        let waiting_for = self
+            .node
+            .waiting_for()
+            .or_else(|| self.executor.is_rebooting().then(|| "its machine to go down".to_owned()))
+            .unwrap_or_default();
+        CheckHealthReply {
+            instance: self.executor.instance,
+            waiting_for,
+            ..CheckHealthReply::default()
+        }
+    }
+
+    /// Returns this node's health for others that may be disrupted next. A node whose release is on trial can
+    /// restart at any moment.
+    pub async fn stable_health(&self, request: &CheckHealthRequest) -> CheckHealthReply {
+        let mut health = self.health();
+        self.call_flag.show_in(&mut health);
+        if let Some(planned) = request.planned.as_ref().map(Order::from) {
+            match self.executor.prepare(&planned, &self.node.status).await {
+                DisruptionProgress::Working | DisruptionProgress::Cancelled => {
+                    health.is_preparing = true
+                }
+                DisruptionProgress::Failed(why) => health.refusal = why,
+                DisruptionProgress::Done => health.is_prepared = true,
+            }
+            if let OrderKind::Upgrade(switch) = &planned.kind {
+                health.denial =
+                    self.executor.upgrades.failure_of(switch.release).await.unwrap_or_default();
+            }
+        }
+        let slots = self.executor.upgrades.status().await;
+        if !health.waiting_for.is_empty() {
+            return health;
+        }
+        if slots.is_some_and(|slots| matches!(slots.phase, BootPhase::OnTrial { .. })) {
+            "the cluster to accept its new release".clone_into(&mut health.waiting_for);
+        }
+        self.unless_behind(health).await
+    }
+
+    /// Keeps a control-plane node from being ready until it has applied all committed entries.
+    async fn unless_behind(&self, mut health: CheckHealthReply) -> CheckHealthReply {
+        if health.waiting_for.is_empty()
+            && let Some(group) = self.node.status.group()
+            && group.catch_up_within(CATCH_UP_TIMEOUT).await.is_err()
+        {
+            "its Raft log to catch up with the leader's".clone_into(&mut health.waiting_for);
+        }
+        health
+    }
+
+    /// Returns the state of this node's slots, if it has any.
+    pub(crate) async fn boot_status(&self) -> Option<BootStatus> {
+        let slots = self.executor.upgrades.status().await?;
+        let (failed_release, failure) = slots
+            .fallback
+            .map(|failed| (failed.release.version.to_string(), failed.reason))
+            .unwrap_or_default();
+        let (attempts_left, next_release) = match slots.phase {
+            BootPhase::Good => (None, String::new()),
+            BootPhase::OnTrial { attempts_left } => (Some(attempts_left), String::new()),
+            BootPhase::WaitsForRestart { to } => (None, to.version.to_string()),
+        };
+        Some(BootStatus {
+            slot: slots.slot.to_string(),
+            release: slots.version.to_string(),
+            attempts_left,
+            next_release,
+            failed_release,
+            failure,
+        })
+    }
+
+    /// Makes a disruption, unless that was done before.
+    pub async fn disrupt(&self, request: &DisruptRequest) -> DisruptReply {
+        let order = Order::from(request);
+        let is_ready = self.node.waiting_for().is_none();
+        let reply =
+            self.executor.disrupt(&order, &self.node.status, &self.node.orders, is_ready).await;
+        let mut health = self.health();
+        if let OrderKind::Rotate { machine_authorities } = &order.kind
+            && health.waiting_for.is_empty()
+            && !self.has_authorities(machine_authorities)
+        {
+            "the certificates of the rotation".clone_into(&mut health.waiting_for);
+        }
+        if reply.result() != Outcome::Unspecified {
+            health = self.unless_behind(health).await;
+        }
+        DisruptReply { health: Some(health), ..reply }
+    }
+
+    /// Returns true if this node trusts exactly these, and has its certificate from the first.
+    fn has_authorities(&self, expected: &[Vec<u8>]) -> bool {
+        let own = self.node.trust.borrow().credentials.clone();
+        own.is_some_and(|own| own.bundle().to_der() == expected && !own.is_superseded(clock::now()))
+    }
+}

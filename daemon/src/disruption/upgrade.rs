@@ -1,0 +1,495 @@
+//! Upgrade of this node to a release that the cluster keeps. The release is copied into the idle slot, and
+//! `muster-init` starts it after a restart. `next` decides; `muster_boot` has the slots.
+
+mod image;
+mod rollback;
+
+use std::env::consts::ARCH;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_boot::{
+    BootPhase, BootSlot, BootSlots, BootStatus, EarlierRelease, InstalledRelease, ReleaseProgram,
+    TrialLimits,
+};
+use muster_kubernetes::spec::NodeSpec;
+use muster_messages::node::disrupt_request::Drain;
+use muster_release::{Architecture, Digest, RUNTIME};
+use muster_state::feature_level::SUPPORTED;
+use muster_types::Role;
+use muster_types::error::chain;
+use muster_types::kubernetes::{PROGRAMS, UpgradeStage, kubelet_reserve};
+use muster_units::releases::ReleaseError;
+use muster_units::units::ProgramVersion;
+use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::{self, EtcdProgram};
+use tokio::fs;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use super::drain::DrainLatch;
+use super::job::{Attempt, DisruptionProgress, Job};
+use super::left_releases::LeftReleases;
+use super::order::TrialVerdict;
+use crate::machine::node_paths::NodePaths;
+use crate::machine::state_dir::StateDir;
+use crate::process::clock;
+use crate::process::version::VERSION;
+use crate::releases::NodeReleases;
+
+/// Name of the program that a slot starts.
+const MUSTERD: &str = "musterd";
+
+/// Name of the program that takes the place of the installed etcd, if a release has it.
+const ETCD: &str = "etcd";
+
+/// File in the state directory with the last attempt whose release was started twice. Later lines are ignored.
+const SECOND_START: &str = "second-start";
+
+/// The readiness of the nodes that a restart of a release on trial depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrialReadiness {
+    Ready,
+    ThisNodeWaits,
+    /// Another control-plane node may be away.
+    OtherNodeWaits,
+}
+
+/// An order to run a release.
+#[derive(Debug, Clone)]
+pub struct UpgradeOrder {
+    /// The rollout, and the time at which the node got the slot. Identifies the attempt.
+    pub attempt: (u64, i64),
+    /// Progress of the node's drain. The node changes nothing until it is done.
+    pub drain: DisruptionProgress,
+    /// The permission to go down, as this repetition of the order has it.
+    pub permission: Drain,
+    /// Digest of the release's manifest.
+    pub release: Digest,
+    /// True to leave that release, for the one before it.
+    pub is_rollback: bool,
+    /// The releases that it leaves, if it is a rollback.
+    pub left: LeftReleases,
+    /// True if this `musterd` runs since before the order was given.
+    pub is_new: bool,
+    pub verdict: TrialVerdict,
+    /// The release gets one more attempt, and spends it on a restart as soon as it is ready. Files that it has
+    /// damaged show only at a start.
+    pub starts_twice: bool,
+    /// Running time after which the node returns to the last good release by itself.
+    pub deadline: Duration,
+    /// The last stage whose units run the programs of the release. A rollback leaves the release only with
+    /// [`UpgradeStage::Kubelets`], which means no stage.
+    pub stage: UpgradeStage,
+}
+
+/// Upgrades this node. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct NodeUpgrader {
+    paths: Arc<NodePaths>,
+    releases: NodeReleases,
+    /// Ordered once a switch is prepared.
+    restart: watch::Sender<bool>,
+    steps: Arc<InstallSteps>,
+}
+
+/// The steps of an installation. Another voter may fail during the copy, so the switch needs a later order.
+#[derive(Debug, Default)]
+struct InstallSteps {
+    copy: Job,
+    permission: DrainLatch,
+    switch: Job,
+}
+
+/// The next action for an order.
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    /// Install the release and switch to it.
+    Install,
+    Restart,
+    /// Start the running release a second time.
+    StartAgain,
+    /// Keep the running release.
+    Confirm,
+    /// Give it up, for this reason.
+    Reject(String),
+    /// None: this is the result.
+    Report(DisruptionProgress),
+}
+
+/// The state of a release on trial, apart from its slot.
+#[derive(Debug, Clone, Copy)]
+struct TrialState {
+    readiness: TrialReadiness,
+    /// It was restarted after it had been ready. A start after a crash does not count.
+    has_started_twice: bool,
+}
+
+/// Decides the next action. `status`: the slots, as they are now.
+fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action {
+    let is_target = |digest: Option<Digest>| {
+        if order.is_rollback { !order.left.contains(digest) } else { digest == Some(order.release) }
+    };
+    if is_target(status.digest) {
+        let BootPhase::OnTrial { attempts_left } = status.phase else {
+            return Action::Report(DisruptionProgress::Done);
+        };
+        let is_deferred = trial.readiness == TrialReadiness::OtherNodeWaits;
+        // To wait for another node would let the trial expire, and that is a restart too.
+        let starts_again =
+            order.starts_twice && !trial.has_started_twice && !is_deferred && attempts_left > 0;
+        return match &order.verdict {
+            TrialVerdict::Rejected(_) if is_deferred => Action::Report(DisruptionProgress::Working),
+            TrialVerdict::Rejected(reason) => Action::Reject(reason.clone()),
+            _ if starts_again && trial.readiness == TrialReadiness::Ready => Action::StartAgain,
+            _ if starts_again => Action::Report(DisruptionProgress::Working),
+            TrialVerdict::Accepted => Action::Confirm,
+            TrialVerdict::Open => Action::Report(DisruptionProgress::Done),
+        };
+    }
+    if matches!(&status.phase, BootPhase::WaitsForRestart { to } if is_target(Some(to.digest))) {
+        return Action::Restart;
+    }
+    // A failure from before the order is what the operator wants to try again.
+    let failed =
+        status.fallback.as_ref().filter(|fallback| is_target(Some(fallback.release.digest)));
+    match failed.filter(|_| !order.is_new) {
+        Some(fallback) => Action::Report(DisruptionProgress::Failed(format!(
+            "it returned to {}: {}",
+            status.version, fallback.reason
+        ))),
+        None if order.drain != DisruptionProgress::Done => Action::Report(order.drain.clone()),
+        None if order.is_rollback && matches!(status.phase, BootPhase::OnTrial { .. }) => {
+            Action::Reject("an operator has rolled it back".to_owned())
+        }
+        None => Action::Install,
+    }
+}
+
+impl NodeUpgrader {
+    pub fn new(
+        paths: Arc<NodePaths>,
+        releases: NodeReleases,
+        restart: watch::Sender<bool>,
+    ) -> Self {
+        Self { paths, releases, restart, steps: Arc::default() }
+    }
+
+    /// Carries out an order as far as it is not yet, without waiting for long.
+    pub async fn proceed(
+        &self,
+        order: UpgradeOrder,
+        readiness: TrialReadiness,
+    ) -> DisruptionProgress {
+        if *self.restart.borrow() {
+            return DisruptionProgress::Working;
+        }
+        let (this, copy) = (self.clone(), order.clone());
+        let looked =
+            spawn_blocking(move || this.decide_and_record(&this.slots()?, &copy, readiness));
+        match looked.await {
+            Ok(Ok(Action::Report(progress))) => progress,
+            Ok(Ok(Action::Confirm)) => DisruptionProgress::Done,
+            Ok(Ok(Action::Install)) => self.install(order),
+            Ok(Err(why)) => DisruptionProgress::Failed(why),
+            Ok(Ok(Action::Restart | Action::StartAgain | Action::Reject(_))) | Err(_) => {
+                DisruptionProgress::Working
+            }
+        }
+    }
+
+    /// Decides the next action, writes its part on disk, and orders its restart. Blocks.
+    fn decide_and_record(
+        &self,
+        slots: &BootSlots,
+        order: &UpgradeOrder,
+        readiness: TrialReadiness,
+    ) -> Result<Action, String> {
+        let status = slots.status().map_err(|error| chain(&error))?;
+        let path = self.paths.state_dir.join(SECOND_START);
+        let attempt = encode_second_start(order.attempt);
+        let has_started_twice =
+            std::fs::read_to_string(&path).is_ok_and(|last| last.starts_with(&attempt));
+        // An order that retries a fallback stays new after a restart, until its own trial fails.
+        let is_new = status.fallback.as_ref().map_or(order.is_new, |fallback| {
+            super::retry::precedes(&self.paths.state_dir, fallback.at, order.attempt, order.is_new)
+        });
+        let order = &UpgradeOrder { is_new, ..order.clone() };
+        let action = next(order, &status, TrialState { readiness, has_started_twice });
+        match &action {
+            Action::StartAgain => {
+                muster_files::replace(&path, attempt.as_bytes(), muster_files::PRIVATE_MODE)
+                    .map_err(|error| chain(&error))?;
+                info!("the new release starts a second time, to read what it has written");
+            }
+            Action::Reject(reason) => {
+                slots.reject(reason.clone()).map_err(|error| chain(&error))?;
+                warn!(reason, "the cluster rejects the new release");
+            }
+            Action::Confirm => {
+                slots.confirm().map_err(|error| chain(&error))?;
+                super::kubernetes::record_good(&self.paths.state_dir, slots, &status);
+                info!(version = VERSION, "the cluster accepts this node with the new release");
+            }
+            Action::Install | Action::Restart | Action::Report(_) => {}
+        }
+        // Not left to the caller, whose call may have ended during the write.
+        if matches!(action, Action::Restart | Action::StartAgain | Action::Reject(_)) {
+            self.restart.send_replace(true);
+        }
+        Ok(action)
+    }
+
+    /// Returns the state of the slots; `None` if there are none, or they cannot be read.
+    pub async fn status(&self) -> Option<BootStatus> {
+        let this = self.clone();
+        spawn_blocking(move || this.slots().ok()?.status().ok()).await.ok().flatten()
+    }
+
+    /// Returns the failure of a release on this node: a fallback, or a crash loop that has not led to one yet.
+    pub async fn failure_of(&self, release: Digest) -> Option<String> {
+        let this = self.clone();
+        let read = move || {
+            let slots = this.slots().ok()?;
+            let status = slots.status().ok()?;
+            if status.digest == Some(release) {
+                let crashes = slots.crashes_in_a_row(clock::now_millis()).ok()?;
+                return (crashes > 1).then(|| format!("it has crashed {crashes} times in a row"));
+            }
+            let failed = status.fallback?;
+            (failed.is_denied && failed.release.digest == release).then_some(failed.reason)
+        };
+        spawn_blocking(read).await.ok().flatten()
+    }
+
+    pub(super) fn slots(&self) -> Result<BootSlots, String> {
+        let slots = BootSlots::of_this_process(&self.paths.state_dir, VERSION, SUPPORTED);
+        slots.map_err(|error| error.to_string())
+    }
+
+    /// Begins the next step of the installation, unless it has begun. Returns the failure of the last one.
+    fn install(&self, order: UpgradeOrder) -> DisruptionProgress {
+        let (this, copy) = (self.clone(), order.clone());
+        let mut progress = self.steps.copy.poll(order.attempt, async move {
+            let copied = this.copy(copy).await;
+            copied.inspect_err(|why| warn!(why, "cannot install the release")).into()
+        });
+        if progress == DisruptionProgress::Done {
+            progress = self.steps.permission.update(order.attempt, order.permission);
+        }
+        if progress != DisruptionProgress::Done {
+            return progress;
+        }
+        let this = self.clone();
+        self.steps.switch.poll(order.attempt, async move {
+            match this.switch(order).await {
+                Ok(version) => {
+                    info!(version, "the release is installed; musterd restarts with it");
+                    this.restart.send_replace(true);
+                    DisruptionProgress::Working
+                }
+                Err(why) => {
+                    warn!(why, "cannot switch to the release");
+                    DisruptionProgress::Failed(why)
+                }
+            }
+        })
+    }
+
+    /// Refuses a release whose etcd must not run on this node's data, or that this machine cannot run.
+    /// `kubernetes` is `None` while no unit of it has started.
+    pub(super) async fn check_upgrade(
+        &self,
+        release: Digest,
+        kubernetes: Option<(Role, &NodeSpec)>,
+    ) -> Result<(), String> {
+        if self.status().await.is_some_and(|status| status.digest == Some(release)) {
+            return Ok(());
+        }
+        let stored = self.releases.staged(&release).await.ok_or("the release was removed")?;
+        let manifest = stored.manifest();
+        if Architecture::of_this_build() != Some(manifest.architecture) {
+            return Err(format!(
+                "the release is for {}, and the node is {ARCH}; select nodes with -n, and their release with --architecture",
+                manifest.architecture
+            ));
+        }
+        let image = self.check_image(&release, manifest).await?;
+        // The release adds these to its slot itself.
+        let unpacked =
+            ["etcdutl"].into_iter().chain(self.paths.kubernetes.as_ref().map(|_| RUNTIME));
+        let copied = self.programs().chain(unpacked);
+        let needed: u64 = copied.filter_map(|name| Some(manifest.component(name)?.size)).sum();
+        let directory = self.paths.state_dir.clone();
+        if let Ok(disk) = rustix::fs::statvfs(&directory)
+            && let free = disk.f_bavail.saturating_mul(disk.f_frsize)
+            && let total = disk.f_blocks.saturating_mul(disk.f_frsize)
+            && let needed = needed + kubernetes.map_or(0, |_| kubelet_reserve(total))
+            && free < needed
+        {
+            return Err(ReleaseError::DiskFull { directory, free, needed }.to_string());
+        }
+        if let Some(node) = kubernetes {
+            super::kubernetes::check_upgrade((&self.paths, &self.releases), &release, node).await?;
+        }
+        if let Some(image) = image {
+            let version = image.etcd.parse().map_err(|()| "the image names no version of etcd")?;
+            return self.check_etcd_version(version);
+        }
+        if manifest.component(ETCD).is_none() {
+            return self.check_etcd(None).await;
+        }
+        let source = self.releases.program(&release, ETCD).await.map_err(|error| chain(&error))?;
+        let copy = self.paths.state_dir.join("etcd-of-release");
+        let checked = async {
+            fs::copy(source, &copy).await?;
+            fs::set_permissions(&copy, Permissions::from_mode(0o700)).await?;
+            std::io::Result::Ok(self.check_etcd(Some(&copy)).await)
+        }
+        .await;
+        fs::remove_file(&copy).await.ok(); // the next check replaces it
+        checked.map_err(|error| format!("cannot write {}: {error}", copy.display()))?
+    }
+
+    /// Returns the programs of a release that this node installs.
+    fn programs(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let kubernetes = self.paths.kubernetes.as_ref().map(|_| PROGRAMS);
+        // Muster OS has them in its image.
+        let own = [MUSTERD, ETCD].into_iter().filter(|_| !muster_os::paths::is_muster_os());
+        own.chain(kubernetes.into_iter().flatten())
+    }
+
+    /// Applies etcd's rules for versions to a program; `None` for the installed one.
+    async fn check_etcd(&self, program: Option<&Path>) -> Result<(), String> {
+        let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
+        if !matches!(data.newest_record(), Ok(Some(_))) {
+            return Ok(());
+        }
+        let locate = || etcd::locate(EtcdProgram::Etcd, program.or(self.paths.etcd.as_deref()));
+        let found = match locate().await {
+            Err(error) if error.is_transient() => locate().await,
+            found => found,
+        };
+        self.check_etcd_version(found.map_err(|error| chain(&error))?.version)
+    }
+
+    fn check_etcd_version(&self, found: ProgramVersion) -> Result<(), String> {
+        let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
+        let Ok(Some(last)) = data.newest_record() else { return Ok(()) };
+        etcd::check_version(found, last.version, last.agreed_version)
+            .map_err(|error| error.to_string())
+    }
+
+    /// Asks `muster-init` to start the release, or the one before it. Returns its version.
+    async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
+        let slots = self.slots()?;
+        let switched = spawn_blocking(move || {
+            let status = slots.status().map_err(|error| chain(&error))?;
+            let release = if order.is_rollback {
+                match order.left.target(&slots)? {
+                    Some(EarlierRelease::InSlot(_, release)) => Some(release),
+                    Some(EarlierRelease::Evicted(_)) | None => None,
+                }
+            } else {
+                status.others.into_iter().find(|other| other.digest == order.release)
+            };
+            let release = release.ok_or("the release is no longer in its slot")?;
+            request_switch(&slots, &release, &order)
+        });
+        switched.await.map_err(|error| error.to_string())?
+    }
+
+    /// Provides the release that an order switches to.
+    async fn copy(&self, order: UpgradeOrder) -> Result<(), String> {
+        if order.is_rollback {
+            return self.reinstall(&order.left).await;
+        }
+        self.copy_release(order.release, Some(order.stage)).await
+    }
+
+    /// Copies a release into the idle slot. `stage`: that of an upgrade.
+    async fn copy_release(
+        &self,
+        digest: Digest,
+        stage: Option<UpgradeStage>,
+    ) -> Result<(), String> {
+        let stored = self.releases.staged(&digest).await.ok_or("the release was removed")?;
+        let mut programs = Vec::new();
+        for name in self.programs() {
+            let Some(component) = stored.manifest().component(name) else { continue };
+            let path = self.releases.program(&digest, name).await.map_err(|error| chain(&error))?;
+            programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
+        }
+        let image = self.staged_image(&digest, stored.manifest()).await?;
+        let this = self.clone();
+        let copied = spawn_blocking(move || {
+            let manifest = stored.manifest();
+            let release = InstalledRelease {
+                version: manifest.version.to_string().into(),
+                digest,
+                feature_level: manifest.feature_level,
+            };
+            let slots = this.slots()?;
+            if image.as_ref().is_some_and(image::StagedImage::is_running) {
+                return slots.adopt(release).map_err(|error| chain(&error));
+            }
+            let mut in_use = None;
+            if this.paths.kubernetes.is_some() {
+                if image.is_some() {
+                    image::keep_kubernetes(&slots)?;
+                }
+                if let Some(stage) = stage {
+                    super::kubernetes::hold_back(&this.paths, stage)?;
+                }
+                in_use = super::kubernetes::slot_in_use(&slots, &this.paths.state_dir)?;
+            }
+            info!(version = %release.version, "copying the release into its slot");
+            match image {
+                Some(image) => image.install(&slots, &release, &programs),
+                None => slots.install(&release, &programs, in_use).map_err(|error| chain(&error)),
+            }
+        });
+        copied.await.map_err(|error| error.to_string())?
+    }
+}
+
+/// Returns the text of [`SECOND_START`]. A reader compares the start of the file with it.
+fn encode_second_start((rollout, granted): Attempt) -> String {
+    format!("{rollout} {granted}\n")
+}
+
+fn request_switch(
+    slots: &BootSlots,
+    release: &InstalledRelease,
+    order: &UpgradeOrder,
+) -> Result<String, String> {
+    // An operator has ordered this attempt.
+    slots.clear_denied().map_err(|error| chain(&error))?;
+    let attempts = TrialLimits::default().attempts + u32::from(order.starts_twice);
+    let switch = if order.is_rollback { BootSlots::switch_back } else { BootSlots::switch };
+    switch(slots, &release.digest, TrialLimits { attempts, deadline: order.deadline })
+        .map_err(|error| chain(&error))?;
+    Ok(release.version.to_string())
+}
+
+/// Returns the etcd of the running release, and those of both slots.
+pub fn etcd_of_releases(state_dir: &Path) -> (Option<PathBuf>, Vec<PathBuf>) {
+    let Ok(slots) = BootSlots::of_this_process(state_dir, VERSION, SUPPORTED) else {
+        return (None, Vec::new());
+    };
+    let running = slots.status().ok().and_then(|status| slots.program(status.slot, ETCD));
+    (
+        running,
+        [BootSlot::A, BootSlot::B]
+            .into_iter()
+            .filter_map(|slot| slots.program(slot, ETCD))
+            .collect(),
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,45 @@
+//! The settings of this machine, compared with the configuration.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use muster_config::{RequiredDevices, SnapshotSchedule, TelemetrySettings};
+use muster_kubernetes::registry_logins::RegistryLogins;
+use muster_types::kubernetes::CommandLineFlags;
+use muster_types::{ConfigVersion, UnitDocuments, UnixMillis};
+
+/// State of the settings.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConfigStatus {
+    /// The version that is applied, apart from the problems.
+    pub version: ConfigVersion,
+    /// Digest of this node's settings in it.
+    pub digest: String,
+    /// The flags that it has for each unit.
+    pub flags: BTreeMap<&'static str, CommandLineFlags>,
+    pub pod_network: muster_types::pod_network::PodNetworkSettings,
+    /// The documents that it has for the units.
+    pub documents: UnitDocuments,
+    /// Its credentials for registries.
+    pub registry_logins: RegistryLogins,
+    /// URLs of its mirrors, by registry.
+    pub mirrors: BTreeMap<String, Vec<String>>,
+    /// Muster OS has other settings than those that it has booted with.
+    pub needs_reboot: bool,
+    /// On a worker: the files that have secrets of the control plane, each with its remedy.
+    pub secret_files: Vec<String>,
+    /// The devices that it requires.
+    pub devices: RequiredDevices,
+    /// Its schedule of etcd's snapshots.
+    pub snapshots: SnapshotSchedule,
+    /// Its settings for metrics and log destinations.
+    pub telemetry: Arc<TelemetrySettings>,
+    /// Reason by the path of each setting that has no effect here.
+    pub ineffective: BTreeMap<String, String>,
+    /// Reason by the path of each setting that this machine must not have.
+    pub refused: BTreeMap<String, String>,
+    /// Reason by the path of each setting that cannot be made. The empty path is for the whole version.
+    pub problems: BTreeMap<String, String>,
+    /// Settings that something else changed, with the time at which they were restored; the latest last.
+    pub drift: VecDeque<(String, UnixMillis)>,
+}

@@ -1,0 +1,146 @@
+//! Members that run on two machines: their state directory was copied. Each start of `musterd` has a random
+//! instance number. Members repeat it at a control-plane node, together with the last number that the node gave
+//! them. So each call proves that the instance ran after that number was given, however late the call arrives.
+//! Two instances of which each ran after the other was known are two machines.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use muster_types::NodeId;
+
+/// Time for which a copy is reported after the last call of either machine. Longer than the longest
+/// interval between calls.
+const REPORT_TIME: Duration = Duration::from_mins(4);
+
+/// Instances that called this node.
+#[derive(Debug)]
+pub struct CallerInstances(Mutex<Table>);
+
+#[derive(Debug)]
+struct Table {
+    /// The number given last. Starts at random, so that numbers of this node's last start are unknown.
+    last: u64,
+    members: BTreeMap<NodeId, Vec<Instance>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Instance {
+    id: u64,
+    /// Given at its first call.
+    first: u64,
+    /// Given at its latest call.
+    given: u64,
+    /// The newest number that it is known to have received. 0 for none.
+    received: u64,
+    address: SocketAddr,
+    called: Instant,
+}
+
+impl Instance {
+    /// Returns true if this instance ran after the first call of the other one.
+    fn ran_after(&self, other: &Self) -> bool {
+        self.received >= other.first
+    }
+}
+
+impl Default for CallerInstances {
+    fn default() -> Self {
+        let last = u64::from(rand::random::<u32>()) + 1;
+        Self(Mutex::new(Table { last, members: BTreeMap::new() }))
+    }
+}
+
+impl CallerInstances {
+    /// Records a call of an instance of `member`, which has received `received`. Returns the next number.
+    pub fn record(
+        &self,
+        member: NodeId,
+        id: u64,
+        received: u64,
+        address: SocketAddr,
+        now: Instant,
+    ) -> u64 {
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.last += 1;
+        let given = table.last;
+        let known = table.members.entry(member).or_default();
+        let mut instance = Instance { id, first: given, given, received: 0, address, called: now };
+        if let Some(at) = known.iter().position(|instance| instance.id == id) {
+            let last = known.remove(at);
+            let confirms = received == last.given;
+            let received = if confirms { received } else { last.received };
+            instance = Instance { first: last.first, received, ..instance };
+        }
+        known.push(instance);
+        if known.len() > 2 {
+            known.remove(0);
+        }
+        given
+    }
+
+    /// Returns the members that two machines claim to be, with the address of each machine.
+    pub fn copied(&self, now: Instant) -> BTreeMap<NodeId, [SocketAddr; 2]> {
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent =
+            |instance: &Instance| now.saturating_duration_since(instance.called) < REPORT_TIME;
+        table.members.retain(|_, known| known.iter().any(is_recent));
+        let machines = |known: &Vec<Instance>| match known.as_slice() {
+            [a, b] if is_recent(a) && is_recent(b) && a.ran_after(b) && b.ran_after(a) => {
+                let mut machines = [a.address, b.address];
+                machines.sort();
+                Some(machines)
+            }
+            _ => None,
+        };
+        let members = table.members.iter();
+        members.filter_map(|(member, known)| Some((*member, machines(known)?))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets instances call in this order, each with the number that it received last. Returns whether
+    /// they are two machines after each call.
+    fn calls(order: &[u64]) -> Vec<bool> {
+        let (instances, member, now) =
+            (CallerInstances::default(), NodeId::from_bytes([1; 32]), Instant::now());
+        let mut received = BTreeMap::new();
+        let call = |id: &u64| {
+            let last = received.get(id).copied().unwrap_or(0);
+            let address = SocketAddr::from(([192, 0, 2, 1], 50_000));
+            received.insert(*id, instances.record(member, *id, last, address, now));
+            instances.copied(now).contains_key(&member)
+        };
+        let found = order.iter().map(call).collect();
+        assert!(instances.copied(now + REPORT_TIME).is_empty(), "the machines are gone");
+        found
+    }
+
+    #[test]
+    fn two_machines_are_found_once_each_has_answered_the_other() {
+        assert_eq!(calls(&[1, 2, 1, 2, 1]), [false, false, false, false, true]);
+        assert_eq!(calls(&[1, 1, 1, 2, 2, 1, 1]), [false, false, false, false, false, false, true]);
+    }
+
+    #[test]
+    fn restarts_are_no_copies_even_if_calls_arrive_late() {
+        assert_eq!(calls(&[1, 1, 2, 2, 3, 3, 4]), [false; 7]);
+        // The last call of 1, made before 2 started, arrives after the first ones of 2.
+        assert_eq!(calls(&[1, 1, 2, 2, 1, 2, 2, 2]), [false; 8]);
+    }
+
+    #[test]
+    fn a_number_of_another_start_of_this_node_proves_nothing() {
+        let (instances, member, now) =
+            (CallerInstances::default(), NodeId::from_bytes([1; 32]), Instant::now());
+        let address = SocketAddr::from(([192, 0, 2, 1], 50_000));
+        for id in [1, 2, 1, 2, 1, 2] {
+            instances.record(member, id, u64::MAX, address, now);
+        }
+        assert!(instances.copied(now).is_empty());
+    }
+}

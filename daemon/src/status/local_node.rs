@@ -1,0 +1,97 @@
+//! The handles that every part of this node shares.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_config::{ConfigProblem, HostConfig};
+use muster_transport::endpoint::{ClusterTrust, Endpoint};
+use muster_types::{NodeName, Role};
+use muster_units::logs::ProcessLog;
+use muster_units::units::UnitName;
+use tokio::sync::watch;
+
+use super::instances::CallerInstances;
+use super::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
+use super::unit_orders::UnitOrders;
+use super::{NodeStatus, StatusReader};
+use crate::machine::node_paths::NodePaths;
+
+/// Name of the daemon among the units.
+pub const MUSTERD: &str = "musterd";
+
+/// This node, as its controllers and APIs see it.
+#[derive(Debug)]
+pub struct LocalNode {
+    pub name: NodeName,
+    pub role: Role,
+    pub paths: Arc<NodePaths>,
+    /// QUIC endpoint, for calls to other nodes.
+    pub endpoint: Endpoint,
+    /// Current credentials and directory.
+    pub trust: watch::Receiver<Arc<ClusterTrust>>,
+    /// Status that the node's tasks write.
+    pub status: StatusReader,
+    /// Orders to stop, start and restart the units.
+    pub orders: UnitOrders,
+    /// Logs by the name of their unit.
+    pub logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
+    /// Instances of members that called this node.
+    pub instances: CallerInstances,
+    /// The machine's settings in the `node.yaml` that this node has started with.
+    pub own_host: HostConfig,
+    /// The blanks in that file.
+    pub blanks: Vec<ConfigProblem>,
+}
+
+impl LocalNode {
+    /// Creates a node without logs, and without anything from `node.yaml` but its name and role.
+    pub fn new(
+        name: NodeName,
+        role: Role,
+        paths: NodePaths,
+        endpoint: Endpoint,
+        trust: watch::Receiver<Arc<ClusterTrust>>,
+        status: StatusReader,
+    ) -> Self {
+        Self {
+            name,
+            role,
+            paths: Arc::new(paths),
+            endpoint,
+            trust,
+            status,
+            orders: UnitOrders::default(),
+            logs: Mutex::default(),
+            instances: CallerInstances::default(),
+            own_host: HostConfig::default(),
+            blanks: Vec::new(),
+        }
+    }
+
+    /// Returns the one thing that this node waits for; `None` if it is ready.
+    pub fn waiting_for(&self) -> Option<String> {
+        waiting_for(&self.readiness_inputs())
+    }
+
+    pub(crate) fn readiness_inputs(&self) -> ReadinessInputs {
+        let node = self.status.get(NodeStatus::clone);
+        let raft = node.group.as_ref().map(RaftReadiness::of);
+        let has_certificate = self.trust.borrow().credentials.is_some();
+        ReadinessInputs { role: self.role, node, has_certificate, raft }
+    }
+
+    /// Adds the log of a unit.
+    pub fn add_log(&self, unit: UnitName, log: ProcessLog) {
+        self.lock_logs().insert(unit.as_str(), log);
+    }
+
+    /// Returns the logs by the name of their unit.
+    pub(crate) fn unit_logs(&self) -> BTreeMap<&'static str, ProcessLog> {
+        self.lock_logs().clone()
+    }
+
+    /// A panic leaves the map as it is: each change is one step.
+    fn lock_logs(&self) -> MutexGuard<'_, BTreeMap<&'static str, ProcessLog>> {
+        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,107 @@
+//! Orders of operators about this node's units: stopped, or restarted. They last until `musterd` ends: a
+//! machine that boots runs what the cluster assigns. Does not act: each unit's controller follows them.
+
+use std::collections::BTreeMap;
+
+use muster_messages::operator::ControlUnitRequest;
+use muster_messages::operator::control_unit_request::Action;
+use muster_state::rollout::SlotOperation;
+use muster_units::units::UnitName;
+use tokio::sync::watch;
+
+/// Returns the disruption that an operator orders; `None` for a start.
+pub(crate) fn disruption_of(request: &ControlUnitRequest) -> Option<SlotOperation> {
+    let unit = request.unit.clone();
+    match request.action() {
+        Action::Stop => Some(SlotOperation::Stop { unit }),
+        Action::Restart => Some(SlotOperation::Restart { unit }),
+        Action::Start | Action::Unspecified => None,
+    }
+}
+
+/// Order about one unit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UnitOrder {
+    /// The unit must not run.
+    pub is_stopped: bool,
+    /// Number of restarts that operators have ordered.
+    pub restarts: u64,
+}
+
+/// The orders about all units of this node. Cloneable: the calls change them, the controllers watch.
+#[derive(Debug, Clone, Default)]
+pub struct UnitOrders(watch::Sender<BTreeMap<UnitName, UnitOrder>>);
+
+impl UnitOrders {
+    /// Lets the unit run.
+    pub fn start(&self, unit: UnitName) {
+        self.change(unit, |order| order.is_stopped = false);
+    }
+
+    /// Stops the unit until it is started.
+    pub fn stop(&self, unit: UnitName) {
+        self.change(unit, |order| order.is_stopped = true);
+    }
+
+    /// Restarts the unit. Starts it if it was stopped.
+    pub fn restart(&self, unit: UnitName) {
+        self.change(unit, |order| {
+            order.is_stopped = false;
+            order.restarts += 1;
+        });
+    }
+
+    /// Returns a watcher of one unit's order.
+    pub fn watch(&self, unit: UnitName) -> UnitOrderWatcher {
+        UnitOrderWatcher { unit, orders: self.0.subscribe() }
+    }
+
+    fn change(&self, unit: UnitName, change: impl FnOnce(&mut UnitOrder)) {
+        self.0.send_modify(|orders| change(orders.entry(unit).or_default()));
+    }
+}
+
+/// Watches the order about one unit.
+#[derive(Debug)]
+pub struct UnitOrderWatcher {
+    unit: UnitName,
+    orders: watch::Receiver<BTreeMap<UnitName, UnitOrder>>,
+}
+
+impl UnitOrderWatcher {
+    /// Returns the order, and marks it as seen.
+    pub fn get(&mut self) -> UnitOrder {
+        self.orders.borrow_and_update().get(&self.unit).copied().unwrap_or_default()
+    }
+
+    /// Waits for a new order about any unit. Cancel-safe. Never returns if there can be none.
+    pub async fn changed(&mut self) {
+        if self.orders.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn an_order_stands_until_the_next_one() {
+        let etcd = UnitName::new("etcd");
+        let orders = UnitOrders::default();
+        let mut watcher = orders.watch(etcd);
+        assert_eq!(watcher.get(), UnitOrder::default());
+        orders.stop(etcd);
+        assert!(watcher.changed().now_or_never().is_some());
+        assert_eq!(watcher.get(), UnitOrder { is_stopped: true, restarts: 0 });
+        orders.restart(etcd);
+        assert_eq!(watcher.get(), UnitOrder { is_stopped: false, restarts: 1 });
+        orders.stop(etcd);
+        orders.start(etcd);
+        assert_eq!(watcher.get(), UnitOrder { is_stopped: false, restarts: 1 });
+        assert!(watcher.changed().now_or_never().is_none());
+    }
+}
