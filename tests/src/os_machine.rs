@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Result};
 use muster_os::maintenance::PORT;
 use muster_os::maintenance::discovery::{Announcement, answer};
 use muster_os::seed::Seed;
@@ -18,12 +18,12 @@ use crate::{LabCluster, LabHost};
 pub fn write_medium(cluster: &LabCluster, options: &[&str]) -> Result<String> {
     let directory = tempfile::tempdir_in(cluster.operator.dir())?;
     let [built, medium] = ["built.raw", "medium.raw"].map(|name| directory.path().join(name));
-    Seed::default().write(&built).map_err(Error::msg)?;
+    Seed::default().write(&built)?;
     let [config, from, to] =
         [&cluster.config, &built, &medium].map(|path| path.display().to_string());
     let line = ["os", "image", "--config", &config, "--from", &from, &to];
     cluster.ctl_bare(&[&line, options].concat())?.success()?;
-    Seed::read(&medium).map_err(Error::msg)?.node_file.context("the medium has no node.yaml")
+    Seed::read(&medium)?.node_file.context("the medium has no node.yaml")
 }
 
 /// Answers the broadcast on a host, until it is dropped.

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use muster_config::HostConfig;
 use muster_os::host::{self, HostProblems};
-use muster_os::run::{read_text, remove_file};
+use muster_os::run::{read_text, reason, remove_file};
 use muster_os::status::{StateCode, Status};
 use muster_os::stored::{self, MachineDefinition, REVERTED};
 use muster_os::{guard, paths};
@@ -65,9 +66,9 @@ pub struct HostSettings {
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T, String> {
-    spawn_blocking(work).await.map_err(|error| error.to_string())?
+    spawn_blocking(work).await.map_err(|error| error.to_string())?.map_err(|error| reason(&error))
 }
 
 impl HostSettings {
@@ -114,12 +115,12 @@ impl HostSettings {
             Err(why) => Err(why),
         };
         blocking(move || {
-            let stored = is_kept.and_then(|is_kept| {
+            let stored = is_kept.map_err(anyhow::Error::msg).and_then(|is_kept| {
                 if is_kept {
                     return wanted.store();
                 }
                 stored::write(REVERTED, &wanted.digest())?;
-                Err(WAS_REVERTED.to_owned())
+                bail!(WAS_REVERTED)
             });
             forget_pending(&wanted).and(stored)
         })
@@ -155,7 +156,7 @@ fn is_ready() -> bool {
 }
 
 /// Returns the definition that is to replace the stored one, and whether its network differs.
-fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>, String> {
+fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>> {
     let (stored, is_known) = (MachineDefinition::stored()?, cluster.is_some());
     let wanted = MachineDefinition {
         node_file: std::fs::read_to_string(pending_node_file())
@@ -170,9 +171,9 @@ fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>
     }
     let checked = wanted.config().and_then(|config| {
         if read_text(stored::path(REVERTED)) == wanted.digest() {
-            return Err(WAS_REVERTED.to_owned());
+            bail!(WAS_REVERTED);
         }
-        host::network_problem(&config.host).map_or(Ok(config.host), Err)
+        host::network_problem(&config.host).map_or(Ok(config.host), |why| Err(anyhow!(why)))
     });
     if checked.is_err() {
         forget_pending(&wanted)?;
@@ -183,7 +184,7 @@ fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>
 
 /// An operator consents to a removal only for the members of that moment. So a machine that joins later takes no
 /// settings that would unmount one of its disks.
-fn keep_own_disks(stored: &MachineDefinition, wanted: &MachineDefinition) -> Result<(), String> {
+fn keep_own_disks(stored: &MachineDefinition, wanted: &MachineDefinition) -> Result<()> {
     if stored::path(stored::CONVERGED).exists() {
         return Ok(());
     }
@@ -191,7 +192,7 @@ fn keep_own_disks(stored: &MachineDefinition, wanted: &MachineDefinition) -> Res
     let Ok(own) = MachineDefinition::new(wanted.node_file.clone()).config() else { return Ok(()) };
     match stored::dropped_disk(&own.host, &stored.cluster, &wanted.cluster) {
         None => stored::write(stored::CONVERGED, ""),
-        Some(disk) => Err(format!(
+        Some(disk) => Err(anyhow!(
             "is not applied, because the cluster's machine.disks lacks {} of this machine's node.yaml; add the \
              disk with `musterctl patch machineconfig`, or remove it with `musterctl os config`",
             disk.device.display()
@@ -200,14 +201,14 @@ fn keep_own_disks(stored: &MachineDefinition, wanted: &MachineDefinition) -> Res
 }
 
 /// Leaves a file that has arrived since.
-fn forget_pending(done: &MachineDefinition) -> Result<(), String> {
+fn forget_pending(done: &MachineDefinition) -> Result<()> {
     let is_done =
         std::fs::read_to_string(pending_node_file()).is_ok_and(|text| text == done.node_file);
     if is_done { remove_file(pending_node_file()) } else { Ok(()) }
 }
 
 /// Applies the stored settings, which also ends a trial that has failed.
-fn apply_stored() -> Result<HostOutcome, String> {
+fn apply_stored() -> Result<HostOutcome> {
     let config = MachineDefinition::stored()?.config()?.host;
     host::apply_live(&config)?;
     let (booted, mut problems) = host::booted();

@@ -3,11 +3,13 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::Result;
+use muster_types::error::chain;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Identifies an order: the rollout, and the time of the node's last change in it.
-pub type Attempt = (u64, i64);
+pub(crate) type Attempt = (u64, i64);
 
 /// Progress of an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,9 +21,15 @@ pub enum DisruptionProgress {
     Failed(String),
 }
 
-impl From<Result<(), String>> for DisruptionProgress {
-    fn from(result: Result<(), String>) -> Self {
-        result.map_or_else(Self::Failed, |()| Self::Done)
+impl From<anyhow::Error> for DisruptionProgress {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Failed(chain(&*error))
+    }
+}
+
+impl From<Result<()>> for DisruptionProgress {
+    fn from(result: Result<()>) -> Self {
+        result.map_or_else(Self::from, |()| Self::Done)
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use anyhow::{Context as _, Result, anyhow};
 use muster_boot::{BootPhase, BootSlot, BootSlots, BootStatus, EarlierRelease};
 use muster_files::{PRIVATE_MODE, replace_if_changed};
 use muster_kubernetes::host::KubernetesHost;
@@ -38,7 +39,7 @@ const CANDIDATE: &str = "candidate";
 ///
 /// If an administrator has replaced the installed `musterd`, no release runs any more. The programs of the last one then
 /// stay, until the installed ones are as new.
-pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Result<(), String> {
+pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Result<()> {
     let former = former_programs::directory(&paths.state_dir);
     let read =
         move || (programs(&paths), former_programs::stage(&paths.state_dir), running_slot(&paths));
@@ -58,7 +59,7 @@ pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Re
         release::select_former(Some(&former)).await?;
         release::set_stage(stage)
     };
-    select.await.map_err(|error| error.to_string())
+    select.await.map_err(Into::into)
 }
 
 /// Returns the directory of the running release; `None` for the installed `musterd`. Blocks.
@@ -68,7 +69,7 @@ fn running_slot(paths: &NodePaths) -> Option<PathBuf> {
 }
 
 /// Keeps the present programs for the units after this stage, before a release is installed. Blocks.
-pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), String> {
+pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<()> {
     let in_use = programs(paths)?.filter(|(_, is_running)| *is_running || release::is_selected());
     let in_use = in_use.as_ref().map(|(directory, _)| directory.as_path());
     let kept = former_programs::keep(&paths.state_dir, in_use, stage);
@@ -80,25 +81,25 @@ pub(super) fn hold_back(paths: &NodePaths, stage: UpgradeStage) -> Result<(), St
             Ok(())
         }
     })
-    .map_err(|error| format!("cannot keep the present programs of Kubernetes: {error}"))
+    .context("cannot keep the present programs of Kubernetes")
 }
 
 /// Returns the slot whose Kubernetes the units get at a start. It is idle if an administrator has replaced `musterd`.
-pub(super) fn slot_in_use(slots: &BootSlots, state_dir: &Path) -> Result<Option<BootSlot>, String> {
+pub(super) fn slot_in_use(slots: &BootSlots, state_dir: &Path) -> Result<Option<BootSlot>> {
     let Some((directory, _)) = programs_in(slots, state_dir)? else { return Ok(None) };
     let is_there = |slot: &BootSlot| slots.program(*slot, KUBELET) == Some(directory.join(KUBELET));
     Ok([BootSlot::A, BootSlot::B].into_iter().find(is_there))
 }
 
 /// Returns the directory of a release with Kubernetes, and true if that is the running one. Blocks.
-fn programs(paths: &NodePaths) -> Result<Option<(PathBuf, bool)>, String> {
+fn programs(paths: &NodePaths) -> Result<Option<(PathBuf, bool)>> {
     let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED);
     slots.map_or(Ok(None), |slots| programs_in(&slots, &paths.state_dir))
 }
 
 /// Like [`programs`]. An unreadable record is an error, because the installed programs may be older than the last ones.
 /// Repeats [`record_good`], which a kill or a full disk may have prevented.
-fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, bool)>, String> {
+fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, bool)>> {
     let unknown = |why: String| {
         format!(
             "cannot find the last release with Kubernetes: {why}; if the file is damaged, install the \
@@ -115,7 +116,7 @@ fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, b
         Ok(status) => status,
         // No release has brought other programs.
         Err(_) if kept.as_ref().is_ok_and(Vec::is_empty) => return Ok(None),
-        Err(error) => return Err(unknown(chain(&error))),
+        Err(error) => return Err(anyhow!(unknown(chain(&error)))),
     };
     let directory = |slot| slots.program(slot, KUBELET)?.parent().map(PathBuf::from);
     // A switch has chosen this slot. An administrator's replacement leaves no previous release.
@@ -127,7 +128,7 @@ fn programs_in(slots: &BootSlots, state_dir: &Path) -> Result<Option<(PathBuf, b
     if is_chosen || matches!(status.phase, BootPhase::OnTrial { .. }) {
         return Ok(directory(status.slot).map(|directory| (directory, true)));
     }
-    let kept = kept?;
+    let kept = kept.map_err(anyhow::Error::msg)?;
     let is_kept = |slot: &BootSlot| {
         status.others.iter().any(|other| kept.starts_with(encode(*slot, &other.digest).as_bytes()))
     };
@@ -149,7 +150,7 @@ pub(super) struct PreviousPrograms {
 
 impl PreviousPrograms {
     /// Returns `None` if this node has no Kubernetes, does not run the release, or cannot leave it. Blocks.
-    pub(super) fn find(paths: &NodePaths, left: &LeftReleases) -> Result<Option<Self>, String> {
+    pub(super) fn find(paths: &NodePaths, left: &LeftReleases) -> Result<Option<Self>> {
         let slots = BootSlots::of_this_process(&paths.state_dir, VERSION, SUPPORTED).ok();
         let Some(slots) = slots.filter(|_| paths.kubernetes.is_some()) else { return Ok(None) };
         let Some(EarlierRelease::InSlot(slot, _)) = left.target(&slots)? else { return Ok(None) };
@@ -158,25 +159,22 @@ impl PreviousPrograms {
     }
 
     /// Makes them the former programs of the units that run the release. Blocks.
-    pub(super) fn provide(&self, state_dir: &Path) -> Result<(), String> {
+    pub(super) fn provide(&self, state_dir: &Path) -> Result<()> {
         let reached = former_programs::stage(state_dir);
-        let failed =
-            |error: io::Error| format!("cannot provide the former programs of Kubernetes: {error}");
-        former_programs::link(state_dir, self.directory.as_deref(), reached).map_err(failed)?;
+        let failed = "cannot provide the former programs of Kubernetes";
+        former_programs::link(state_dir, self.directory.as_deref(), reached).context(failed)?;
         if reached.is_some() {
             // The directory is mounted, and units run from it.
             return Ok(());
         }
         let former = former_programs::directory(state_dir);
-        Handle::current().block_on(release::select_former(Some(&former))).map_err(failed)
+        Handle::current().block_on(release::select_former(Some(&former))).context(failed)
     }
 
     /// Calls [`Self::find`] on a thread that may block.
-    async fn read(paths: &NodePaths, left: LeftReleases) -> Result<Option<Self>, String> {
+    async fn read(paths: &NodePaths, left: LeftReleases) -> Result<Option<Self>> {
         let paths = paths.clone();
-        spawn_blocking(move || Self::find(&paths, &left))
-            .await
-            .map_err(|error| error.to_string())?
+        spawn_blocking(move || Self::find(&paths, &left)).await?
     }
 }
 
@@ -218,22 +216,25 @@ pub(super) async fn check_upgrade(
     (paths, releases): (&NodePaths, &NodeReleases),
     digest: &Digest,
     (role, spec): (Role, &NodeSpec),
-) -> Result<(), String> {
+) -> Result<()> {
     let Some(installed) = &paths.kubernetes else { return Ok(()) };
     let directory = StateDir::kubernetes_in(&paths.state_dir);
     let host = KubernetesHost::inspect(installed, &directory);
-    let stored = releases.staged(digest).await.ok_or("the release was removed")?;
+    let stored = releases.staged(digest).await.context("the release was removed")?;
     release_runtime::check_return_to_installed(&host, |name| stored.manifest().has_program(name))
-        .await?;
+        .await
+        .map_err(anyhow::Error::msg)?;
     let Some(version) = &stored.manifest().kubernetes else {
-        return units::check_return_to_installed(&host).await;
+        return units::check_return_to_installed(&host).await.map_err(anyhow::Error::msg);
     };
     for unit in configured_units(role, spec) {
         let name = unit.name.as_str();
-        let program = releases.program(digest, name).await.map_err(|error| chain(&error))?;
+        let program = releases.program(digest, name).await?;
         let scratch = directory.join(CANDIDATE);
         let checked = release::check_flags(&host, (unit, &program), spec, &scratch).await;
-        checked.map_err(|error| refusal(&format!("{name} {version}"), &error))?;
+        checked
+            .map_err(|error| refusal(&format!("{name} {version}"), &error))
+            .map_err(anyhow::Error::msg)?;
     }
     Ok(())
 }
@@ -243,7 +244,7 @@ pub(super) async fn check_rollback(
     paths: &NodePaths,
     left: LeftReleases,
     (role, spec): (Role, &NodeSpec),
-) -> Result<(), String> {
+) -> Result<()> {
     let Some(installed) = &paths.kubernetes else { return Ok(()) };
     let Some(previous) = PreviousPrograms::read(paths, left).await? else { return Ok(()) };
     let directory = StateDir::kubernetes_in(&paths.state_dir);
@@ -256,7 +257,9 @@ pub(super) async fn check_rollback(
         } else {
             release::check_installed(&host, unit, spec).await
         };
-        checked.map_err(|error| refusal(&format!("the former {name}"), &error))?;
+        checked
+            .map_err(|error| refusal(&format!("the former {name}"), &error))
+            .map_err(anyhow::Error::msg)?;
     }
     Ok(())
 }
@@ -295,15 +298,15 @@ mod tests {
         let kept = || fs::read_to_string(root.join(KEPT)).unwrap();
         test_slots::begin_trial(root, digest);
         upgraded.confirm().unwrap();
-        assert_eq!(programs_in(&upgraded, root), Ok(Some((root.join("slots/a"), true))));
+        assert_eq!(programs_in(&upgraded, root).unwrap(), Some((root.join("slots/a"), true)));
         assert_eq!(kept(), encode(BootSlot::A, &digest));
         // `muster-init` could not read the record, and has started the installed program.
-        assert_eq!(programs_in(&installed, root), Ok(Some((root.join("slots/a"), false))));
+        assert_eq!(programs_in(&installed, root).unwrap(), Some((root.join("slots/a"), false)));
 
         let (_, previous) = upgraded.status().unwrap().previous.unwrap();
         upgraded.switch(&previous.digest, TrialLimits::default()).unwrap();
         installed.confirm().unwrap();
-        assert_eq!((programs_in(&installed, root), kept()), (Ok(None), String::new()));
+        assert_eq!((programs_in(&installed, root).unwrap(), kept()), (None, String::new()));
     }
 
     /// The bug: the units then ran the installed programs, which are those from before all upgrades.
@@ -314,12 +317,16 @@ mod tests {
         let slots = test_slots::open(root, BootSlot::Installed);
         fs::create_dir(root.join("slots")).unwrap();
         fs::write(&record, "damaged").unwrap();
-        assert_eq!(programs_in(&slots, root), Ok(None), "no release had Kubernetes");
+        assert_eq!(programs_in(&slots, root).unwrap(), None, "no release had Kubernetes");
         fs::write(root.join(KEPT), encode(BootSlot::A, &Digest::from_bytes([7; 32]))).unwrap();
         let error = programs_in(&slots, root).unwrap_err();
-        assert!(error.contains("boot.json") && error.contains("remove the file"), "{error}");
+        assert!(
+            format!("{error:#}").contains("boot.json")
+                && format!("{error:#}").contains("remove the file"),
+            "{error}"
+        );
         fs::remove_file(record).unwrap();
-        assert_eq!(programs_in(&slots, root), Ok(None));
+        assert_eq!(programs_in(&slots, root).unwrap(), None);
     }
 
     #[test]
@@ -339,6 +346,6 @@ mod tests {
         for number in [2, 3] {
             test_slots::install(root, digest(number), slot_in_use(&slots, root).unwrap());
         }
-        assert_eq!(programs_in(&slots, root), Ok(Some((root.join("slots/a"), false))));
+        assert_eq!(programs_in(&slots, root).unwrap(), Some((root.join("slots/a"), false)));
     }
 }

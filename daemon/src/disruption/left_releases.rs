@@ -1,8 +1,8 @@
 //! The releases that a rollback leaves, and the one that this node returns to.
 
+use anyhow::{Context as _, Result};
 use muster_boot::{BootSlots, EarlierRelease};
 use muster_release::Digest;
-use muster_types::error::chain;
 
 /// The releases that no node runs after a rollback.
 #[derive(Debug, Clone, Hash)]
@@ -20,14 +20,12 @@ impl LeftReleases {
     }
 
     /// Returns the release that this node returns to; `None` if it runs none of these. Blocks.
-    pub(super) fn target(&self, slots: &BootSlots) -> Result<Option<EarlierRelease>, String> {
-        if !self.contains(slots.status().map_err(|error| chain(&error))?.digest) {
+    pub(super) fn target(&self, slots: &BootSlots) -> Result<Option<EarlierRelease>> {
+        if !self.contains(slots.status()?.digest) {
             return Ok(None);
         }
-        let earlier = slots.release_before(&self.0).map_err(|error| chain(&error))?;
-        Ok(Some(earlier.ok_or(
-            "it has no record of the release before; use `musterctl upgrade --release VERSION --allow-downgrade`",
-        )?))
+        let earlier = slots.release_before(&self.0)?;
+        Ok(Some(earlier.context("it has no record of the release before; use `musterctl upgrade --release VERSION --allow-downgrade`")?))
     }
 }
 

@@ -135,9 +135,8 @@ impl DisruptionExecutor {
                 DisruptionProgress::Working
             }
             OrderKind::AwaitUpdater if is_forbidden => DisruptionProgress::Cancelled,
-            OrderKind::AwaitUpdater => DisruptionProgress::Done,
             OrderKind::RestartNode if self.is_new(order) => self.restart_node(order),
-            OrderKind::RestartNode => DisruptionProgress::Done,
+            OrderKind::AwaitUpdater | OrderKind::RestartNode => DisruptionProgress::Done,
             OrderKind::RestartUnit(unit) => self.restart_unit(order, unit, status, orders),
             OrderKind::Upgrade(switch) => {
                 self.switch(order, switch, None, status, orders, is_ready).await
@@ -194,11 +193,13 @@ impl DisruptionExecutor {
                 }
                 found => found.map(drop).into(),
             },
-            OrderKind::Reset => reboot::driver(&config_dir).and_then(|_| check_kernel()).into(),
+            OrderKind::Reset => reboot::driver(&config_dir)
+                .and_then(|_| check_kernel().map_err(anyhow::Error::msg))
+                .into(),
             OrderKind::Rollback(Switch { release, .. }, left) => {
                 let level = status.group().map(|group| group.state().feature_level());
                 if let Err(why) = upgrades.check_rollback(&left, level).await {
-                    return DisruptionProgress::Failed(why);
+                    return why.into();
                 }
                 let (attempt, node) = flag_check(order, &release, Some(&left), status);
                 self.preparation.poll(attempt, async move {
@@ -214,7 +215,7 @@ impl DisruptionExecutor {
                 let staged =
                     status.get(|node| node.releases.get(&release).cloned()).unwrap_or_default();
                 match upgrades.slots() {
-                    Err(why) => DisruptionProgress::Failed(why),
+                    Err(why) => why.into(),
                     Ok(_) if staged.is_complete => {
                         let (attempt, node) = flag_check(order, &release, None, status);
                         self.preparation.poll(attempt, async move {

@@ -60,7 +60,7 @@ impl Participant {
         if let Some(planned) = request.planned.as_ref().map(Order::from) {
             match self.executor.prepare(&planned, &self.node.status).await {
                 DisruptionProgress::Working | DisruptionProgress::Cancelled => {
-                    health.is_preparing = true
+                    health.is_preparing = true;
                 }
                 DisruptionProgress::Failed(why) => health.refusal = why,
                 DisruptionProgress::Done => health.is_prepared = true,

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Result;
 use muster_messages::node::disrupt_request::Drain;
 use muster_state::PowerAction;
 use muster_types::error::chain;
@@ -37,16 +38,16 @@ impl RebootJobs {
     }
 }
 
-pub(super) fn driver(config_dir: &Path) -> Result<HookProgram, String> {
-    HookProgram::driver(config_dir)
+pub(super) fn driver(config_dir: &Path) -> Result<HookProgram> {
+    HookProgram::driver(config_dir).map_err(anyhow::Error::msg)
 }
 
 /// Runs an action of the driver about an operating system. Without one there is nothing to do.
-pub(super) async fn run_driver(config_dir: &Path, action: &str, os: &str) -> Result<(), String> {
+pub(super) async fn run_driver(config_dir: &Path, action: &str, os: &str) -> Result<()> {
     if os.is_empty() {
         return Ok(());
     }
-    driver(config_dir)?.run(&[action, os], DRIVER_TIMEOUT).await.map_err(|error| error.to_string())
+    driver(config_dir)?.run(&[action, os], DRIVER_TIMEOUT).await.map_err(Into::into)
 }
 
 /// Carries out an order as far as it is not yet, without waiting for long. `is_new`: this `musterd` runs since
@@ -112,15 +113,11 @@ fn ordered_in(record: &str, (rollout, granted): Attempt) -> Option<&str> {
     record.strip_prefix(&format!("{rollout} {granted} "))?.split_whitespace().next()
 }
 
-async fn switch(
-    config_dir: &Path,
-    (path, record): (PathBuf, String),
-    os: &str,
-) -> Result<(), String> {
+async fn switch(config_dir: &Path, (path, record): (PathBuf, String), os: &str) -> Result<()> {
     let written = spawn_blocking(move || {
         muster_files::replace(&path, record.as_bytes(), muster_files::PRIVATE_MODE)
     });
-    written.await.map_err(|error| chain(&error))?.map_err(|error| chain(&error))?;
+    written.await??;
     run_driver(config_dir, "apply", os).await
 }
 
@@ -129,7 +126,7 @@ async fn end_boot(config_dir: PathBuf, action: PowerAction) -> DisruptionProgres
     info!(action, "a rollout calls the driver of this machine");
     let driver = match driver(&config_dir) {
         Ok(driver) => driver,
-        Err(why) => return DisruptionProgress::Failed(why),
+        Err(why) => return why.into(),
     };
     match driver.run(&[action], DRIVER_TIMEOUT).await {
         Ok(()) => {}

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use anyhow::{Result, anyhow};
 use muster_kubernetes::release;
 use muster_types::kubernetes::UpgradeStage;
 use muster_units::units::UnitName;
@@ -109,7 +110,7 @@ impl Stages {
         let (this, status, orders) = (self.clone(), status.clone(), orders.clone());
         let stepped = spawn_blocking(move || this.step(&order, &status, &orders)).await;
         stepped.map_or(DisruptionProgress::Working, |progress| {
-            progress.unwrap_or_else(DisruptionProgress::Failed)
+            progress.unwrap_or_else(DisruptionProgress::from)
         })
     }
 
@@ -129,7 +130,7 @@ impl Stages {
         order: &UpgradeOrder,
         status: &StatusReader,
         orders: &UnitOrders,
-    ) -> Result<DisruptionProgress, String> {
+    ) -> Result<DisruptionProgress> {
         let mut trial = self.trial.lock().unwrap_or_else(PoisonError::into_inner);
         let reached =
             former_programs::stage(&self.paths.state_dir).unwrap_or(UpgradeStage::Kubelets);
@@ -150,11 +151,11 @@ impl Stages {
         });
         let Some(processes) = processes else { return Ok(DisruptionProgress::Working) };
         let restart_with = |stage| {
-            (self.select)(stage).map_err(|error| error.to_string())?;
+            (self.select)(stage)?;
             for unit in processes.keys() {
                 orders.restart(*unit);
             }
-            Ok::<_, String>(())
+            anyhow::Ok(())
         };
         let now = Instant::now();
         match next(order, trial.as_ref(), &processes, now) {
@@ -170,8 +171,7 @@ impl Stages {
                 Ok(DisruptionProgress::Working)
             }
             StageAction::Confirm => {
-                former_programs::set_stage(&self.paths.state_dir, order.stage)
-                    .map_err(|error| error.to_string())?;
+                former_programs::set_stage(&self.paths.state_dir, order.stage)?;
                 Ok(DisruptionProgress::Done)
             }
             StageAction::FallBack(reason) => {
@@ -184,7 +184,7 @@ impl Stages {
                 if let Some(trial) = trial.as_mut() {
                     trial.failure = Some(failure.clone());
                 }
-                Err(failure)
+                Err(anyhow!(failure))
             }
             StageAction::Report(progress) => Ok(progress),
         }
@@ -290,12 +290,12 @@ mod tests {
             let (node, orders) = (started_node(), UnitOrders::default());
             let scheduler = node.register_unit(UnitName::new(SCHEDULER));
             let first = order(Controllers, Duration::from_millis(20));
-            assert_eq!(stages.step(&first, &node.reader(), &orders), Ok(Working));
+            assert_eq!(stages.step(&first, &node.reader(), &orders).unwrap(), Working);
             let status = UnitStatus { pid: Some(8), ..UnitStatus::STOPPED };
             scheduler.publish(PublishedUnit { status, ..PublishedUnit::STOPPED });
             // A deadline that only the timer reaches.
             let last = UpgradeOrder { verdict, ..order(Controllers, Duration::from_hours(1)) };
-            assert_eq!(stages.step(&last, &node.reader(), &orders), Ok(Done));
+            assert_eq!(stages.step(&last, &node.reader(), &orders).unwrap(), Done);
 
             assert!(stages.timer.has_begun(first.attempt));
             while stages.timer.poll(first.attempt, std::future::pending()) == Working {

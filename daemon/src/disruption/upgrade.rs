@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_boot::{
     BootPhase, BootSlot, BootSlots, BootStatus, EarlierRelease, InstalledRelease, ReleaseProgram,
     TrialLimits,
@@ -195,7 +196,7 @@ impl NodeUpgrader {
             Ok(Ok(Action::Report(progress))) => progress,
             Ok(Ok(Action::Confirm)) => DisruptionProgress::Done,
             Ok(Ok(Action::Install)) => self.install(order),
-            Ok(Err(why)) => DisruptionProgress::Failed(why),
+            Ok(Err(why)) => why.into(),
             Ok(Ok(Action::Restart | Action::StartAgain | Action::Reject(_))) | Err(_) => {
                 DisruptionProgress::Working
             }
@@ -208,8 +209,8 @@ impl NodeUpgrader {
         slots: &BootSlots,
         order: &UpgradeOrder,
         readiness: TrialReadiness,
-    ) -> Result<Action, String> {
-        let status = slots.status().map_err(|error| chain(&error))?;
+    ) -> Result<Action> {
+        let status = slots.status()?;
         let path = self.paths.state_dir.join(SECOND_START);
         let attempt = encode_second_start(order.attempt);
         let has_started_twice =
@@ -222,16 +223,15 @@ impl NodeUpgrader {
         let action = next(order, &status, TrialState { readiness, has_started_twice });
         match &action {
             Action::StartAgain => {
-                muster_files::replace(&path, attempt.as_bytes(), muster_files::PRIVATE_MODE)
-                    .map_err(|error| chain(&error))?;
+                muster_files::replace(&path, attempt.as_bytes(), muster_files::PRIVATE_MODE)?;
                 info!("the new release starts a second time, to read what it has written");
             }
             Action::Reject(reason) => {
-                slots.reject(reason.clone()).map_err(|error| chain(&error))?;
+                slots.reject(reason.clone())?;
                 warn!(reason, "the cluster rejects the new release");
             }
             Action::Confirm => {
-                slots.confirm().map_err(|error| chain(&error))?;
+                slots.confirm()?;
                 super::kubernetes::record_good(&self.paths.state_dir, slots, &status);
                 info!(version = VERSION, "the cluster accepts this node with the new release");
             }
@@ -266,9 +266,9 @@ impl NodeUpgrader {
         spawn_blocking(read).await.ok().flatten()
     }
 
-    pub(super) fn slots(&self) -> Result<BootSlots, String> {
+    pub(super) fn slots(&self) -> Result<BootSlots> {
         let slots = BootSlots::of_this_process(&self.paths.state_dir, VERSION, SUPPORTED);
-        slots.map_err(|error| error.to_string())
+        slots.map_err(Into::into)
     }
 
     /// Begins the next step of the installation, unless it has begun. Returns the failure of the last one.
@@ -276,7 +276,9 @@ impl NodeUpgrader {
         let (this, copy) = (self.clone(), order.clone());
         let mut progress = self.steps.copy.poll(order.attempt, async move {
             let copied = this.copy(copy).await;
-            copied.inspect_err(|why| warn!(why, "cannot install the release")).into()
+            copied
+                .inspect_err(|why| warn!(why = chain(&**why), "cannot install the release"))
+                .into()
         });
         if progress == DisruptionProgress::Done {
             progress = self.steps.permission.update(order.attempt, order.permission);
@@ -293,8 +295,8 @@ impl NodeUpgrader {
                     DisruptionProgress::Working
                 }
                 Err(why) => {
-                    warn!(why, "cannot switch to the release");
-                    DisruptionProgress::Failed(why)
+                    warn!(why = chain(&*why), "cannot switch to the release");
+                    why.into()
                 }
             }
         })
@@ -306,17 +308,17 @@ impl NodeUpgrader {
         &self,
         release: Digest,
         kubernetes: Option<(Role, &NodeSpec)>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         if self.status().await.is_some_and(|status| status.digest == Some(release)) {
             return Ok(());
         }
-        let stored = self.releases.staged(&release).await.ok_or("the release was removed")?;
+        let stored = self.releases.staged(&release).await.context("the release was removed")?;
         let manifest = stored.manifest();
         if Architecture::of_this_build() != Some(manifest.architecture) {
-            return Err(format!(
+            bail!(
                 "the release is for {}, and the node is {ARCH}; select nodes with -n, and their release with --architecture",
                 manifest.architecture
-            ));
+            );
         }
         let image = self.check_image(&release, manifest).await?;
         // The release adds these to its slot itself.
@@ -331,19 +333,20 @@ impl NodeUpgrader {
             && let needed = needed + kubernetes.map_or(0, |_| kubelet_reserve(total))
             && free < needed
         {
-            return Err(ReleaseError::DiskFull { directory, free, needed }.to_string());
+            return Err(anyhow!(ReleaseError::DiskFull { directory, free, needed }.to_string()));
         }
         if let Some(node) = kubernetes {
             super::kubernetes::check_upgrade((&self.paths, &self.releases), &release, node).await?;
         }
         if let Some(image) = image {
-            let version = image.etcd.parse().map_err(|()| "the image names no version of etcd")?;
+            let version =
+                image.etcd.parse().map_err(|()| anyhow!("the image names no version of etcd"))?;
             return self.check_etcd_version(version);
         }
         if manifest.component(ETCD).is_none() {
             return self.check_etcd(None).await;
         }
-        let source = self.releases.program(&release, ETCD).await.map_err(|error| chain(&error))?;
+        let source = self.releases.program(&release, ETCD).await?;
         let copy = self.paths.state_dir.join("etcd-of-release");
         let checked = async {
             fs::copy(source, &copy).await?;
@@ -352,7 +355,7 @@ impl NodeUpgrader {
         }
         .await;
         fs::remove_file(&copy).await.ok(); // the next check replaces it
-        checked.map_err(|error| format!("cannot write {}: {error}", copy.display()))?
+        checked.with_context(|| format!("cannot write {}", copy.display()))?
     }
 
     /// Returns the programs of a release that this node installs.
@@ -364,7 +367,7 @@ impl NodeUpgrader {
     }
 
     /// Applies etcd's rules for versions to a program; `None` for the installed one.
-    async fn check_etcd(&self, program: Option<&Path>) -> Result<(), String> {
+    async fn check_etcd(&self, program: Option<&Path>) -> Result<()> {
         let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
         if !matches!(data.newest_record(), Ok(Some(_))) {
             return Ok(());
@@ -374,21 +377,20 @@ impl NodeUpgrader {
             Err(error) if error.is_transient() => locate().await,
             found => found,
         };
-        self.check_etcd_version(found.map_err(|error| chain(&error))?.version)
+        self.check_etcd_version(found?.version)
     }
 
-    fn check_etcd_version(&self, found: ProgramVersion) -> Result<(), String> {
+    fn check_etcd_version(&self, found: ProgramVersion) -> Result<()> {
         let data = EtcdDir::new(StateDir::etcd_in(&self.paths.state_dir));
         let Ok(Some(last)) = data.newest_record() else { return Ok(()) };
-        etcd::check_version(found, last.version, last.agreed_version)
-            .map_err(|error| error.to_string())
+        etcd::check_version(found, last.version, last.agreed_version).map_err(Into::into)
     }
 
     /// Asks `muster-init` to start the release, or the one before it. Returns its version.
-    async fn switch(&self, order: UpgradeOrder) -> Result<String, String> {
+    async fn switch(&self, order: UpgradeOrder) -> Result<String> {
         let slots = self.slots()?;
         let switched = spawn_blocking(move || {
-            let status = slots.status().map_err(|error| chain(&error))?;
+            let status = slots.status()?;
             let release = if order.is_rollback {
                 match order.left.target(&slots)? {
                     Some(EarlierRelease::InSlot(_, release)) => Some(release),
@@ -397,14 +399,14 @@ impl NodeUpgrader {
             } else {
                 status.others.into_iter().find(|other| other.digest == order.release)
             };
-            let release = release.ok_or("the release is no longer in its slot")?;
+            let release = release.context("the release is no longer in its slot")?;
             request_switch(&slots, &release, &order)
         });
-        switched.await.map_err(|error| error.to_string())?
+        switched.await?
     }
 
     /// Provides the release that an order switches to.
-    async fn copy(&self, order: UpgradeOrder) -> Result<(), String> {
+    async fn copy(&self, order: UpgradeOrder) -> Result<()> {
         if order.is_rollback {
             return self.reinstall(&order.left).await;
         }
@@ -412,16 +414,12 @@ impl NodeUpgrader {
     }
 
     /// Copies a release into the idle slot. `stage`: that of an upgrade.
-    async fn copy_release(
-        &self,
-        digest: Digest,
-        stage: Option<UpgradeStage>,
-    ) -> Result<(), String> {
-        let stored = self.releases.staged(&digest).await.ok_or("the release was removed")?;
+    async fn copy_release(&self, digest: Digest, stage: Option<UpgradeStage>) -> Result<()> {
+        let stored = self.releases.staged(&digest).await.context("the release was removed")?;
         let mut programs = Vec::new();
         for name in self.programs() {
             let Some(component) = stored.manifest().component(name) else { continue };
-            let path = self.releases.program(&digest, name).await.map_err(|error| chain(&error))?;
+            let path = self.releases.program(&digest, name).await?;
             programs.push(ReleaseProgram { name: name.to_owned(), path, digest: component.digest });
         }
         let image = self.staged_image(&digest, stored.manifest()).await?;
@@ -435,7 +433,7 @@ impl NodeUpgrader {
             };
             let slots = this.slots()?;
             if image.as_ref().is_some_and(image::StagedImage::is_running) {
-                return slots.adopt(release).map_err(|error| chain(&error));
+                return slots.adopt(release).map_err(Into::into);
             }
             let mut in_use = None;
             if this.paths.kubernetes.is_some() {
@@ -450,10 +448,10 @@ impl NodeUpgrader {
             info!(version = %release.version, "copying the release into its slot");
             match image {
                 Some(image) => image.install(&slots, &release, &programs),
-                None => slots.install(&release, &programs, in_use).map_err(|error| chain(&error)),
+                None => slots.install(&release, &programs, in_use).map_err(Into::into),
             }
         });
-        copied.await.map_err(|error| error.to_string())?
+        copied.await?
     }
 }
 
@@ -466,13 +464,12 @@ fn request_switch(
     slots: &BootSlots,
     release: &InstalledRelease,
     order: &UpgradeOrder,
-) -> Result<String, String> {
+) -> Result<String> {
     // An operator has ordered this attempt.
-    slots.clear_denied().map_err(|error| chain(&error))?;
+    slots.clear_denied()?;
     let attempts = TrialLimits::default().attempts + u32::from(order.starts_twice);
     let switch = if order.is_rollback { BootSlots::switch_back } else { BootSlots::switch };
-    switch(slots, &release.digest, TrialLimits { attempts, deadline: order.deadline })
-        .map_err(|error| chain(&error))?;
+    switch(slots, &release.digest, TrialLimits { attempts, deadline: order.deadline })?;
     Ok(release.version.to_string())
 }
 

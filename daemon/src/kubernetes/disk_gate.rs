@@ -33,7 +33,10 @@ pub(super) fn run(
             // Not only the stored settings: the cluster's may have come with the certificates, a moment ago.
             let agreed = config.borrow().as_ref().and_then(|now| now.config.clone().ok());
             let disks = agreed.and_then(|agreed| agreed.settings(&name, role).host.disks);
-            let awaited = spawn_blocking(move || data_disks::admit_pods(disks)).await;
+            let awaited = spawn_blocking(move || {
+                data_disks::admit_pods(disks).map_err(|error| muster_os::run::reason(&error))
+            })
+            .await;
             let awaited = awaited.unwrap_or_else(|error| Err(error.to_string()));
             obstacle.send_replace(reason(unit, &awaited));
             if awaited.is_ok_and(|awaited| awaited.is_empty()) {

@@ -249,7 +249,9 @@ impl KubernetesController {
         is_listening: bool,
     ) -> Result<(KubernetesHost, NodeSpec), String> {
         let (host, role) = (self.inspect_host(), self.node.role);
-        select_programs(Arc::clone(&self.node.paths), &host).await?;
+        select_programs(Arc::clone(&self.node.paths), &host)
+            .await
+            .map_err(|error| chain(&*error))?;
         // The machine is checked while the cluster is not ready, too: its administrator learns of everything at once.
         let spec = source.first().await;
         let (network, address) = match &spec {

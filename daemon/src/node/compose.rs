@@ -13,7 +13,7 @@ use muster_formation::planner::JoinOnlyReason;
 use muster_services::node::node_server::NodeServer;
 use muster_sources::{self, DiscoverySources, mdns};
 use muster_transport::endpoint::{Endpoint, EndpointOptions, service};
-use muster_transport::hello::{self, HelloHandler};
+use muster_transport::hello::{self, HelloHandler, PeerRejection};
 use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
 use muster_units::logs::ProcessLog;
 use muster_units::units::UnitName;
@@ -148,23 +148,12 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     let participant = Arc::new(participant);
     let node_calls = Arc::new(NodeCalls::new(Arc::clone(&participant)));
     tasks.spawn("service-status", node_status::tell_systemd(Arc::clone(&node), stop.clone()));
-    let hello_handler = Arc::new(HelloService {
-        node: Arc::clone(&node),
-        status: status.clone(),
-        token: prepared.token.token.clone(),
-        deleted_token: Some(prepared.token.id.clone()).filter(|id| id != prepared.token.token.id()),
-        admins: muster_os::stored::admins(config),
-        formation: formation.clone(),
-        trust: trust_store.trust(),
-        birth_fields: prepared.birth_fields(),
-        rejections: rejections.clone(),
-        joins: JoinLimiter::default(),
-        token_validity: TokenValidityCache::default(),
-    });
+    let hello_handler =
+        hello_service(&prepared, &node, &status, formation.clone(), rejections.clone());
     let handler = Arc::clone(&hello_handler) as Arc<dyn HelloHandler>;
-    let hello_service = hello::AuthenticatingHelloServer::new(handler).service();
+    let hellos = hello::AuthenticatingHelloServer::new(handler).service();
     let (quic, calls) = (quic.with_rejections(rejections), service(node_server(&node_calls)));
-    endpoint_tasks.spawn("endpoint", quic.run(hello_service, calls, stop_endpoint.clone()));
+    endpoint_tasks.spawn("endpoint", quic.run(hellos, calls, stop_endpoint.clone()));
 
     let lock = Arc::clone(&prepared.state);
     let member = MemberRuntime {
@@ -209,6 +198,28 @@ fn local_node(
         LocalNode::new(name, config.role, paths.clone(), endpoint.clone(), trust, status.reader());
     node.add_log(UnitName::new(MUSTERD), log);
     Arc::new(LocalNode { own_host: config.host.clone(), blanks: config.blanks.clone(), ..node })
+}
+
+fn hello_service(
+    prepared: &PreparedNode,
+    node: &Arc<LocalNode>,
+    status: &StatusWriter,
+    formation: Option<muster_formation::Formation>,
+    rejections: mpsc::Sender<PeerRejection>,
+) -> Arc<HelloService> {
+    Arc::new(HelloService {
+        node: Arc::clone(node),
+        status: status.clone(),
+        token: prepared.token.token.clone(),
+        deleted_token: Some(prepared.token.id.clone()).filter(|id| id != prepared.token.token.id()),
+        admins: muster_os::stored::admins(&prepared.config),
+        formation,
+        trust: node.trust.clone(),
+        birth_fields: prepared.birth_fields(),
+        rejections,
+        joins: JoinLimiter::default(),
+        token_validity: TokenValidityCache::default(),
+    })
 }
 
 fn node_server(node_calls: &Arc<NodeCalls>) -> NodeServer<NodeService> {

@@ -116,7 +116,9 @@ impl NodeReleases {
             return Ok(None);
         }
         let path = self.program(release, DESCRIPTION).await;
-        OsImage::read(&path.map_err(|error| chain(&error))?).map(Some)
+        OsImage::read(&path.map_err(|error| chain(&error))?)
+            .map(Some)
+            .map_err(|error| chain(&*error))
     }
 
     /// Notes that this node gets a release from others, so it may send each chunk to several at once.

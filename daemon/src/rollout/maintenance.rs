@@ -71,7 +71,7 @@ async fn follow_admins(node: &LocalNode) {
 }
 
 /// Without `admins`, those from before stay, and count only together with the console's code.
-fn record_admins(admins: Vec<OperatorKey>, is_worker: bool) -> Result<(), String> {
+fn record_admins(admins: Vec<OperatorKey>, is_worker: bool) -> anyhow::Result<()> {
     let named = admins::named_in(&MachineDefinition::stored()?.node_file);
     SystemDisk::find()?.update_seed(|seed| {
         seed.has_stale_operators = is_worker || admins.is_empty();

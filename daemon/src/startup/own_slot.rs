@@ -6,6 +6,7 @@ use std::path::Path;
 use muster_boot::{BootPhase, BootSlot, BootSlots, ReleaseProgram};
 use muster_os::entries::Esp;
 use muster_os::paths::{ESP, is_muster_os};
+use muster_os::run::reason;
 use muster_release::{Digest, RUNTIME};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::error::chain;
@@ -54,7 +55,7 @@ fn adopt_image(slots: &BootSlots) -> Result<(), String> {
     if status.digest.is_some() && status.good != BootSlot::Installed {
         return Ok(());
     }
-    let image = Esp(ESP.as_ref()).image(status.slot)?;
+    let image = Esp(ESP.as_ref()).image(status.slot).map_err(|error| reason(&error))?;
     slots.adopt(image.as_installed()).map_err(|error| chain(&error))
 }
 

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result, bail};
 use muster_config::DEFAULT_STATE_DIR;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::repair::require_state;
-use crate::run::{Attempted as _, run};
+use crate::run::run;
 
 /// Time for etcd to end after `musterd`.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,8 +21,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn send(
     is_snapshot: bool,
     to: &mut dyn Write,
-    consent: impl FnOnce() -> Result<(), String>,
-) -> Result<String, String> {
+    consent: impl FnOnce() -> Result<()>,
+) -> Result<String> {
     let state = Path::new(DEFAULT_STATE_DIR);
     // Nothing is stopped on a node that has no database.
     let found = require_state().and_then(|_| newest(state, is_snapshot));
@@ -40,18 +41,18 @@ pub fn send(
     // The backup is good either way.
     match run("systemctl", &["start", "--no-block", "musterd"]) {
         Ok(_) => sent,
-        Err(why) => sent.map(|sent| format!("{sent}; it needs `musterctl os reboot`: {why}")),
+        Err(why) => sent.map(|sent| format!("{sent}; it needs `musterctl os reboot`: {why:#}")),
     }
 }
 
 /// A file that cannot be inspected is an error: an older one would pass for the newest.
-fn newest(state: &Path, is_snapshot: bool) -> Result<PathBuf, String> {
+fn newest(state: &Path, is_snapshot: bool) -> Result<PathBuf> {
     let directory = state.join(if is_snapshot { "snapshots" } else { "etcd" });
     let is_absent =
         |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
     let entries = match fs::read_dir(&directory).and_then(Iterator::collect) {
         Err(error) if is_absent(&error) => Vec::<fs::DirEntry>::new(),
-        listed => listed.cannot(format!("read {}", directory.display()))?,
+        listed => listed.with_context(|| format!("cannot read {}", directory.display()))?,
     };
     let mut files = Vec::new();
     for entry in entries {
@@ -61,33 +62,32 @@ fn newest(state: &Path, is_snapshot: bool) -> Result<PathBuf, String> {
         }
         match path.metadata().and_then(|about| about.modified()) {
             Err(error) if is_absent(&error) => {}
-            modified => files.push((modified.cannot(format!("read {}", path.display()))?, path)),
+            modified => files
+                .push((modified.with_context(|| format!("cannot read {}", path.display()))?, path)),
         }
     }
     let newest = files.into_iter().max().map(|(_, path)| path);
-    newest.ok_or_else(|| format!("it has nothing of etcd in {}", directory.display()))
+    newest.with_context(|| format!("it has nothing of etcd in {}", directory.display()))
 }
 
 /// Returns the file and its size. etcd locks its database while it runs, so with this lock none writes or starts.
-fn open(path: &Path, timeout: Duration) -> Result<(u64, File), String> {
+fn open(path: &Path, timeout: Duration) -> Result<(u64, File)> {
     let (what, end) = (format!("read {}", path.display()), Instant::now() + timeout);
-    let file = File::open(path).cannot(&what)?;
+    let file = File::open(path).with_context(|| format!("cannot {what}"))?;
     while flock(&file, FlockOperation::NonBlockingLockShared).is_err() {
         if Instant::now() >= end {
-            return Err(
-                "its etcd does not stop; use --snapshot, or `musterctl os reboot`".to_owned()
-            );
+            bail!("its etcd does not stop; use --snapshot, or `musterctl os reboot`");
         }
         sleep(Duration::from_millis(100));
     }
-    Ok((file.metadata().cannot(what)?.len(), file))
+    Ok((file.metadata().with_context(|| format!("cannot {what}"))?.len(), file))
 }
 
-fn send_file(opened: Result<(u64, File), String>, to: &mut dyn Write) -> Result<String, String> {
+fn send_file(opened: Result<(u64, File)>, to: &mut dyn Write) -> Result<String> {
     to.write_all(&opened.as_ref().map_or(0, |(size, _)| *size).to_be_bytes())
-        .cannot("send the backup")?;
+        .context("cannot send the backup")?;
     let (size, file) = opened?;
-    io::copy(&mut file.take(size), to).cannot("send the backup")?;
+    io::copy(&mut file.take(size), to).context("cannot send the backup")?;
     Ok(format!("has sent {size} bytes, which `musterctl etcd restore` takes"))
 }
 

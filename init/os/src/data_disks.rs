@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, anyhow};
 use muster_boot::Digest;
 use muster_config::DataDisk;
 use muster_files::PRIVATE_MODE;
@@ -23,7 +24,7 @@ use self::records::{MountRecord, MountRecords};
 use crate::encryption;
 use crate::hardware::{self, DATA_PARTITION, Disk, Partition};
 use crate::paths::RUN;
-use crate::run::{Attempted as _, mount, read_text, run, settle, write_file};
+use crate::run::{copy, mount, read_text, reason, run, settle, write_file};
 use crate::stored::{MachineDefinition, check_beside_encryption};
 
 /// The start of the path under which a disk's problem is reported.
@@ -51,15 +52,15 @@ enum MountState {
     Detached,
 }
 
-fn state_of(point: &Path) -> Result<MountState, String> {
-    let examine = || format!("examine {}", point.display());
+fn state_of(point: &Path) -> Result<MountState> {
+    let examine = || format!("cannot examine {}", point.display());
     let device = match fs::metadata(point) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(MountState::Absent),
-        found => found.cannot(examine())?.dev(),
+        found => found.with_context(examine)?.dev(),
     };
-    Ok(if device == fs::metadata(point.join("..")).cannot(examine())?.dev() {
+    Ok(if device == fs::metadata(point.join("..")).with_context(examine)?.dev() {
         MountState::Directory
-    } else if statfs(point).cannot(examine())?.f_type == TMPFS {
+    } else if statfs(point).with_context(examine)?.f_type == TMPFS {
         MountState::Placeholder
     } else if Path::new(&format!("/sys/dev/block/{}:{}", major(device), minor(device))).exists() {
         MountState::Mounted
@@ -84,9 +85,9 @@ fn facts<'a>(
 }
 
 /// Excludes other changes of disks, also those of another process, until the file is dropped.
-pub(crate) fn lock() -> Result<File, String> {
-    let file = File::create(Path::new(RUN).join("disks.lock")).cannot("lock the disks")?;
-    flock(&file, FlockOperation::LockExclusive).cannot("lock the disks")?;
+pub(crate) fn lock() -> Result<File> {
+    let file = File::create(Path::new(RUN).join("disks.lock")).context("cannot lock the disks")?;
+    flock(&file, FlockOperation::LockExclusive).context("cannot lock the disks")?;
     Ok(file)
 }
 
@@ -94,12 +95,12 @@ pub(crate) fn problem_path(wanted: &DataDisk) -> String {
     format!("{PROBLEM_PATH}{}", wanted.device.display())
 }
 
-fn check_encryption(wanted: &DataDisk) -> Result<(), String> {
+fn check_encryption(wanted: &DataDisk) -> Result<()> {
     if encryption::is_active() { check_beside_encryption(wanted) } else { Ok(()) }
 }
 
 /// Returns the paths of the disks that `wanted` would use, or why it cannot be had. Changes nothing.
-pub(crate) fn check(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>, String> {
+pub(crate) fn check(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>> {
     check_encryption(wanted)?;
     let (disks, records) = (hardware::disks(), records::read(configured)?);
     let sources = facts(configured, &disks, &records).plan(wanted)?;
@@ -107,7 +108,7 @@ pub(crate) fn check(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<St
 }
 
 /// Returns the disks of the stored settings, and those of the cluster that are not stored yet.
-pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>, String> {
+pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>> {
     let stored = MachineDefinition::stored()?;
     let mut all = stored.config()?.host.disks.unwrap_or_default();
     for disk in of_cluster.into_iter().flatten() {
@@ -122,22 +123,18 @@ pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>, St
 pub fn provide(configured: &[DataDisk]) -> BTreeMap<String, String> {
     let locked = lock();
     // Also without disks: the file tells a new member from one that an earlier release has run.
-    let recorded = locked.as_ref().map_err(Clone::clone).and_then(|_| {
+    let recorded = locked.as_ref().map_err(copy).and_then(|_| {
         let records = records::read(configured)?;
         records::write(&records)
     });
     let problems = configured.iter().filter_map(|wanted| {
-        let provided = provide_disk(wanted, configured, recorded.clone());
-        Some((problem_path(wanted), provided.err()?))
+        let provided = provide_disk(wanted, configured, recorded.as_ref().copied().map_err(copy));
+        Some((problem_path(wanted), reason(&provided.err()?)))
     });
     problems.collect()
 }
 
-fn provide_disk(
-    wanted: &DataDisk,
-    configured: &[DataDisk],
-    recorded: Result<(), String>,
-) -> Result<(), String> {
+fn provide_disk(wanted: &DataDisk, configured: &[DataDisk], recorded: Result<()>) -> Result<()> {
     let (has_pods, mut pending, mut result) = (are_pods_admitted(), Vec::new(), Ok(()));
     for (index, point) in wanted.partitions.iter().map(|one| &one.mountpoint).enumerate() {
         match state_of(point)? {
@@ -147,7 +144,7 @@ fn provide_disk(
             MountState::Detached => {
                 let point = point.display();
                 result =
-                    Err(format!("the disk of {point} is gone; attach it, then `musterctl reboot`"));
+                    Err(anyhow!("the disk of {point} is gone; attach it, then `musterctl reboot`"));
             }
             state => {
                 pending.push((index, point.to_string_lossy(), state == MountState::Placeholder));
@@ -159,7 +156,7 @@ fn provide_disk(
     }
     let devices = recorded.and_then(|()| prepare(wanted, configured));
     for (index, point, mut is_covered) in pending {
-        let mounted = devices.as_ref().map_err(Clone::clone).and_then(|devices| {
+        let mounted = devices.as_ref().map_err(copy).and_then(|devices| {
             // With pods it stays below the disk, so that the directory is at no time writable.
             if is_covered && !has_pods {
                 run("umount", &[&point])?;
@@ -177,7 +174,7 @@ fn provide_disk(
 }
 
 /// Gives each mount point of a disk a partition with its identity, and records that. Returns their devices.
-fn prepare(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>, String> {
+fn prepare(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>> {
     check_encryption(wanted)?;
     let (mut records, mut disks) = (records::read(configured)?, hardware::disks());
     let (mut uuids, mut new, mut is_changed) = (Vec::new(), Vec::new(), false);
@@ -221,13 +218,14 @@ fn prepare(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<String>, St
         let mut all =
             disks.iter().filter(|disk| disk.path == *path).flat_map(|disk| &disk.partitions);
         let found = all.find(|one| one.uuid == *uuid).map(|one| one.path.clone());
-        found.ok_or_else(|| format!("the kernel has not found the partition {uuid} of {path} yet"))
+        found
+            .with_context(|| format!("the kernel has not found the partition {uuid} of {path} yet"))
     };
     uuids.iter().map(device).collect()
 }
 
 /// Changes only the partition table, which has a copy against a power cut.
-fn set_uuid(disk: &Disk, partition: &Partition, uuid: &str) -> Result<(), String> {
+fn set_uuid(disk: &Disk, partition: &Partition, uuid: &str) -> Result<()> {
     let number = partition.number.to_string();
     // udev reads the table again when the disk is closed.
     let options = ["--lock", "--no-reread", "--no-tell-kernel", "--part-uuid"];
@@ -238,7 +236,7 @@ fn set_uuid(disk: &Disk, partition: &Partition, uuid: &str) -> Result<(), String
 fn add_partitions<'a>(
     disk: &Disk,
     new: impl Iterator<Item = (&'a str, Option<u64>)>,
-) -> Result<(), String> {
+) -> Result<()> {
     let definitions = format!("{RUN}/repart.d");
     fs::remove_dir_all(&definitions).ok(); // those of the disk before
     // systemd-repart pairs its files with the partitions by their order.
@@ -266,7 +264,7 @@ fn are_pods_admitted() -> bool {
 
 /// Returns the mount points that pods have to wait for, each with its device. Once there are none, there are none
 /// for the rest of the boot: a new setting must not stop the kubelets of all nodes at once.
-pub fn admit_pods(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<(PathBuf, PathBuf)>, String> {
+pub fn admit_pods(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<(PathBuf, PathBuf)>> {
     if are_pods_admitted() {
         return Ok(Vec::new());
     }
@@ -285,14 +283,14 @@ pub fn admit_pods(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<(PathBuf, Pat
 }
 
 /// Returns the mount points that start empty if this disk is wiped.
-pub(crate) fn released_by(disk: &Disk, disks: &[Disk]) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn released_by(disk: &Disk, disks: &[Disk]) -> Result<Vec<PathBuf>> {
     // A machine in maintenance mode may have no usable configuration.
     let configured = configured(None).unwrap_or_default();
     Ok(facts(&configured, disks, &records::read(&configured)?).released_by(disk))
 }
 
 /// Lets these mount points take an empty disk.
-pub(crate) fn release(points: &[PathBuf]) -> Result<(), String> {
+pub(crate) fn release(points: &[PathBuf]) -> Result<()> {
     if points.is_empty() {
         return Ok(());
     }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_boot::Digest;
 use muster_types::text::{quoted, sanitize};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, makedev, statx};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_disks;
 use crate::hardware::{self, Disk, MARKED};
-use crate::run::{Attempted as _, names_in, read_text, run, settle};
+use crate::run::{names_in, read_text, run, settle};
 use crate::system_disk::booted_partition;
 
 const BLOCKDEV: &str = "/usr/sbin/blockdev";
@@ -32,7 +33,7 @@ pub struct DiskWipe {
 
 /// Erases the partition table and the marks of file systems, but not the files' content. `name`: a device, a serial or
 /// a WWID. Without `confirmed`, which is the fingerprint of an earlier call, it only checks and describes.
-pub fn wipe_disk(name: &str, confirmed: Option<&str>) -> Result<DiskWipe, String> {
+pub fn wipe_disk(name: &str, confirmed: Option<&str>) -> Result<DiskWipe> {
     let _lock = data_disks::lock()?;
     settle();
     let disks = hardware::disks();
@@ -48,10 +49,10 @@ pub fn wipe_disk(name: &str, confirmed: Option<&str>) -> Result<DiskWipe, String
     let fingerprint = Digest::of(seen.as_bytes()).to_string();
     if let Some(confirmed) = confirmed {
         if confirmed != fingerprint {
-            return Err(format!(
+            bail!(
                 "{} is not the disk that was confirmed, or has changed; nothing was erased. Repeat the command",
                 disk.summary()
-            ));
+            );
         }
         // Or a new partition at the same place would show the old file system.
         disk.partitions.iter().try_for_each(|one| zero_ends(&one.path, one.bytes).map(drop))?;
@@ -74,7 +75,7 @@ fn select<'a>(
     disks: &'a [Disk],
     (name, device): (&str, &Path),
     booted: Option<&str>,
-) -> Result<&'a Disk, String> {
+) -> Result<&'a Disk> {
     let is_named = |disk: &&Disk| {
         Path::new(&disk.path) == device
             || !name.is_empty() && (disk.serial == name || disk.wwid == name)
@@ -82,19 +83,16 @@ fn select<'a>(
     let named: Vec<_> = disks.iter().filter(is_named).collect();
     let [disk] = named[..] else {
         let count = if named.is_empty() { "no" } else { "more than one" };
-        return Err(format!(
+        bail!(
             "the machine has {count} whole disk {}; `musterctl disks` lists the disks",
             quoted(name)
-        ));
+        );
     };
     if disk.partitions.iter().any(|one| Some(one.uuid.as_str()) == booted) {
-        return Err(format!(
-            "{} is the system disk; to erase the node, use `musterctl reset`",
-            disk.summary()
-        ));
+        bail!("{} is the system disk; to erase the node, use `musterctl reset`", disk.summary());
     }
     if disk.is_read_only {
-        return Err(format!("{} is read-only; name another disk", disk.summary()));
+        bail!("{} is read-only; name another disk", disk.summary());
     }
     Ok(disk)
 }
@@ -116,25 +114,28 @@ fn content(disk: &Disk) -> String {
 }
 
 /// Opens a disk exclusively, or says what uses it.
-fn claim(disk: &Disk) -> Result<File, String> {
+fn claim(disk: &Disk) -> Result<File> {
     let flags = OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC;
     let user = user_of(disk)?;
     match (rustix::fs::open(&disk.path, flags, Mode::empty()), user) {
-        (Err(Errno::BUSY), _) => Err(format!(
+        (Err(Errno::BUSY), _) => Err(anyhow!(
             "{} is mounted or in use; see `musterctl mounts`. To free a disk of machine.disks, remove it there and reboot",
             disk.summary()
         )),
-        (_, Some(user)) => Err(format!("{} is in use by {user}; stop that first", disk.summary())),
-        (opened, None) => opened.map(File::from).cannot(format!("open {}", disk.path)),
+        (_, Some(user)) => Err(anyhow!("{} is in use by {user}; stop that first", disk.summary())),
+        (opened, None) => {
+            opened.map(File::from).with_context(|| format!("cannot open {}", disk.path))
+        }
     }
 }
 
 /// Finds what has a disk open without a claim, as a pod with a raw volume does.
-fn user_of(disk: &Disk) -> Result<Option<String>, String> {
+fn user_of(disk: &Disk) -> Result<Option<String>> {
     let paths = disk.partitions.iter().map(|one| &one.path).chain([&disk.path]);
     let numbers = paths.map(|path| fs::metadata(path).map(|found| found.rdev()));
-    let numbers =
-        numbers.collect::<Result<Vec<_>, _>>().cannot(format!("examine {}", disk.path))?;
+    let numbers = numbers
+        .collect::<Result<Vec<_>, _>>()
+        .with_context(|| format!("cannot examine {}", disk.path))?;
     // The flag keeps a dead NFS server from blocking this.
     let is_it = |path: String| {
         statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE).is_ok_and(|found| {
@@ -154,14 +155,14 @@ fn user_of(disk: &Disk) -> Result<Option<String>, String> {
     Ok(names_in("/sys/block").into_iter().find(is_backed).or_else(process))
 }
 
-fn zero_ends(device: &str, bytes: u64) -> Result<File, String> {
+fn zero_ends(device: &str, bytes: u64) -> Result<File> {
     let zeros = vec![0; usize::try_from(bytes).map_or(MARKED, |bytes| bytes.min(MARKED))];
     let zeroed = File::options().write(true).open(device).and_then(|file| {
         file.write_all_at(&zeros, bytes - zeros.len() as u64)?;
         file.write_all_at(&zeros, 0)?;
         file.sync_all().map(|()| file)
     });
-    zeroed.cannot(format!("erase {device}"))
+    zeroed.with_context(|| format!("cannot erase {device}"))
 }
 
 #[cfg(test)]
@@ -198,7 +199,9 @@ mod tests {
             match (select(&disks, (name, &Path::new("/dev").join(name)), Some("of-sda")), expected)
             {
                 (Ok(disk), Ok(path)) => assert_eq!(disk.path, path),
-                (Err(why), Err(words)) => assert!(why.contains(words), "{name}: {why}"),
+                (Err(why), Err(words)) => {
+                    assert!(format!("{why:#}").contains(words), "{name}: {why}")
+                }
                 (outcome, _) => panic!("{name}: {outcome:?}"),
             }
         }

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_boot::Digest;
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
@@ -12,7 +13,7 @@ use crate::image::{OsImage, running_pcr_key};
 use crate::luks::{self, Binding, Volume};
 use crate::paths::{CONFIG, RUN};
 use crate::recovery::{DiskSecret, check_keys, is_passphrase, new_passphrase};
-use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
+use crate::run::{names_in, read_text, reason, remove_file, run, write_file};
 use crate::secure_boot;
 use crate::stored::NAME;
 use crate::tpm::{self, MachineKey};
@@ -44,14 +45,14 @@ pub fn is_active() -> bool {
 }
 
 /// Returns the path of the passphrase. A thief could make a volume for one that they have emptied.
-fn key_file() -> Result<String, String> {
+fn key_file() -> Result<String> {
     let path = stored(PASSPHRASE);
     let is_whole = fs::read(&path).is_ok_and(|bytes| is_passphrase(&bytes));
-    is_whole.then_some(path).ok_or_else(|| format!("its {PASSPHRASE} is damaged"))
+    is_whole.then_some(path).with_context(|| format!("its {PASSPHRASE} is damaged"))
 }
 
 /// Returns the passphrase of the open disk.
-pub fn passphrase() -> Result<String, String> {
+pub fn passphrase() -> Result<String> {
     key_file().map(read_text)
 }
 
@@ -92,8 +93,8 @@ fn refusal(is_wanted: bool, ability: Ability) -> Option<String> {
 }
 
 /// Refuses a configuration with these recovery keys, unless the machine has or can get the encryption that it means.
-pub fn check(keys: &[String]) -> Result<(), String> {
-    check_keys(keys).map_err(|why| format!("{FIELD}: {why}"))?;
+pub fn check(keys: &[String]) -> Result<()> {
+    check_keys(keys).context(FIELD)?;
     let ability = if is_active() {
         Ability::Encrypted
     } else if running_pcr_key().is_none() {
@@ -105,16 +106,17 @@ pub fn check(keys: &[String]) -> Result<(), String> {
     } else {
         Ability::Able
     };
-    refusal(!keys.is_empty(), ability).map_or(Ok(()), Err)
+    refusal(!keys.is_empty(), ability).map_or(Ok(()), |why| Err(anyhow!(why)))
 }
 
 /// Refuses an image for which the TPM would not open a disk that this one has sealed.
-pub fn check_policy(image: &OsImage) -> Result<(), String> {
+pub fn check_policy(image: &OsImage) -> Result<()> {
     if image.pcr_key == running_pcr_key() {
         return Ok(());
     }
-    Err("the TPM would not unlock the disk for this image; build it with --secure-boot and the keys of the running one"
-        .to_owned())
+    Err(anyhow!(
+        "the TPM would not unlock the disk for this image; build it with --secure-boot and the keys of the running one"
+    ))
 }
 
 fn secret(passphrase: String) -> DiskSecret {
@@ -130,14 +132,17 @@ pub(crate) struct NewConfig(String);
 
 impl NewConfig {
     /// Takes the files that are mounted, and further ones.
-    pub(crate) fn collect(further: &[(&str, &str)]) -> Result<Self, String> {
+    pub(crate) fn collect(further: &[(&str, &str)]) -> Result<Self> {
         let directory = format!("{RUN}/new-config");
         fs::remove_dir_all(&directory).ok(); // that of an attempt before
         let present =
             names_in(CONFIG).into_iter().filter(|name| Path::new(&stored(name)).is_file());
         let mut files = Vec::new();
         for name in present {
-            files.push((fs::read(stored(&name)).cannot(format!("read {name}"))?, name));
+            files.push((
+                fs::read(stored(&name)).with_context(|| format!("cannot read {name}"))?,
+                name,
+            ));
         }
         let passphrase = new_passphrase();
         let added = [further, &[(PASSPHRASE, &passphrase), (NEW_STATE, "")]].concat();
@@ -149,12 +154,7 @@ impl NewConfig {
     }
 
     /// Makes a device or a file the encrypted configuration. Returns it, opened.
-    pub(crate) fn write(
-        self,
-        to: &str,
-        keys: &[String],
-        binding: Binding,
-    ) -> Result<String, String> {
+    pub(crate) fn write(self, to: &str, keys: &[String], binding: Binding) -> Result<String> {
         let (volume, key_file) = (Volume(to), format!("{}/{PASSPHRASE}", self.0));
         volume.format(&key_file)?;
         volume.set_envelope(&secret(read_text(&key_file)).wrap(keys)?)?;
@@ -162,13 +162,13 @@ impl NewConfig {
         volume.open(&key_file, Some(CONFIG_VOLUME))?;
         let device = luks::mapped(CONFIG_VOLUME);
         run("mkfs.ext4", &["-q", "-F", "-d", &self.0, &device])?;
-        fs::remove_dir_all(&self.0).cannot("forget the passphrase")?;
+        fs::remove_dir_all(&self.0).context("cannot forget the passphrase")?;
         Ok(device)
     }
 }
 
 /// Returns the device with the configuration's file system. An encrypted one is opened by the TPM.
-pub(crate) fn open_config(partition: &str) -> Result<String, String> {
+pub(crate) fn open_config(partition: &str) -> Result<String> {
     let volume = Volume(partition);
     let is_encrypted = volume.exists();
     let unsealed =
@@ -180,7 +180,7 @@ pub(crate) fn open_config(partition: &str) -> Result<String, String> {
         return Ok(luks::mapped(CONFIG_VOLUME));
     };
     volume.header()?;
-    write_file(LOCKED, error, PRIVATE_MODE)?;
+    write_file(LOCKED, reason(&error), PRIVATE_MODE)?;
     let why = if !tpm::is_present() {
         "it finds no TPM"
     } else if tpm::has_foreign_input() {
@@ -190,7 +190,7 @@ pub(crate) fn open_config(partition: &str) -> Result<String, String> {
     } else {
         "Secure Boot is off, and the TPM refuses"
     };
-    Err(why.to_owned())
+    bail!(why)
 }
 
 /// Returns the words of the program that has failed to unseal.
@@ -199,7 +199,7 @@ pub fn unseal_error() -> String {
 }
 
 /// Returns the device with the state's file system, which is encrypted if the mounted configuration is.
-pub(crate) fn open_state(partition: &str) -> Result<String, String> {
+pub(crate) fn open_state(partition: &str) -> Result<String> {
     if !is_active() {
         return Ok(partition.to_owned());
     }
@@ -217,7 +217,7 @@ pub(crate) fn open_state(partition: &str) -> Result<String, String> {
 }
 
 /// Closes the volumes, which are not mounted.
-pub fn close() -> Result<(), String> {
+pub fn close() -> Result<()> {
     [STATE_VOLUME, CONFIG_VOLUME].into_iter().try_for_each(luks::close)
 }
 
@@ -227,9 +227,10 @@ pub fn envelope(partition: &str) -> Option<String> {
 }
 
 /// Completes the seal of an installer, and renews the envelope for other recovery keys or another TPM.
-pub fn maintain(partition: &str, keys: &[String]) -> Result<(), String> {
-    let result = renew(partition, keys).map(|()| keys);
-    let record = serde_json::to_string(&result).cannot("encode the recovery keys")?;
+pub fn maintain(partition: &str, keys: &[String]) -> Result<()> {
+    let result = renew(partition, keys);
+    let record = serde_json::to_string(&result.as_ref().map(|()| keys).map_err(reason))
+        .context("cannot encode the recovery keys")?;
     result.and(write_file(RECOVERY, record, PRIVATE_MODE))
 }
 
@@ -251,7 +252,7 @@ pub(crate) fn problem() -> Option<(String, String)> {
     ))
 }
 
-fn renew(partition: &str, keys: &[String]) -> Result<(), String> {
+fn renew(partition: &str, keys: &[String]) -> Result<()> {
     let (volume, key_file) = (Volume(partition), key_file()?);
     let header = volume.header()?;
     if header.has_weak_seal() {
@@ -274,22 +275,19 @@ fn renew(partition: &str, keys: &[String]) -> Result<(), String> {
 fn with_passphrase<T>(
     volume: Volume<'_>,
     passphrase: &str,
-    work: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<T, String> {
+    work: impl FnOnce(&str) -> Result<T>,
+) -> Result<T> {
     let file = format!("{RUN}/{PASSPHRASE}");
     write_file(&file, passphrase, PRIVATE_MODE)?;
-    let checked =
-        volume.open(&file, None).map_err(|why| format!("it does not take the key: {why}"));
+    let checked = volume.open(&file, None).context("it does not take the key");
     let result = checked.and_then(|()| work(&file));
     remove_file(&file).and(result)
 }
 
 /// Seals a locked configuration to the TPM as it is now. The next boot opens it.
-pub fn seal_again(partition: &str, passphrase: &str) -> Result<(), String> {
+pub fn seal_again(partition: &str, passphrase: &str) -> Result<()> {
     if !tpm::is_present() {
-        return Err(
-            "it finds no TPM; enable one, or move the disk to a machine that has one".to_owned()
-        );
+        bail!("it finds no TPM; enable one, or move the disk to a machine that has one");
     }
     let volume = Volume(partition);
     // After a TPM was cleared the policy is the same, so systemd would keep the useless seal.
@@ -299,12 +297,12 @@ pub fn seal_again(partition: &str, passphrase: &str) -> Result<(), String> {
 }
 
 /// Returns the device with the file system of an installed node's configuration, for a live system.
-pub fn open_installed(partition: &str, passphrase: Option<&str>) -> Result<String, String> {
+pub fn open_installed(partition: &str, passphrase: Option<&str>) -> Result<String> {
     let volume = Volume(partition);
     if !volume.exists() {
         return Ok(partition.to_owned());
     }
-    let passphrase = passphrase.ok_or("its disk is encrypted; add --recovery-key FILE")?;
+    let passphrase = passphrase.context("its disk is encrypted; add --recovery-key FILE")?;
     with_passphrase(volume, passphrase, |file| volume.open(file, Some(CONFIG_VOLUME)))?;
     Ok(luks::mapped(CONFIG_VOLUME))
 }

@@ -5,13 +5,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use anyhow::{Context as _, Result};
 use muster_boot::BootSlot;
 use muster_files::PRIVATE_MODE;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::image::OsImage;
 use crate::paths::RUN;
-use crate::run::{Attempted as _, names_in, read_text, remove_file, write_file};
+use crate::run::{names_in, read_text, remove_file, write_file};
 
 const DIRECTORY: &str = "loader/entries";
 
@@ -133,9 +134,10 @@ pub(crate) fn read_loader_variable(name: &str) -> std::io::Result<String> {
 pub struct Esp<'a>(pub &'a Path);
 
 /// Excludes the other programs that change the entries or the seed, until the file is closed.
-pub fn lock() -> Result<File, String> {
-    let file = File::create(Path::new(RUN).join("entries.lock")).cannot("lock the boot entries")?;
-    flock(&file, FlockOperation::LockExclusive).cannot("lock the boot entries")?;
+pub fn lock() -> Result<File> {
+    let file = File::create(Path::new(RUN).join("entries.lock"))
+        .context("cannot lock the boot entries")?;
+    flock(&file, FlockOperation::LockExclusive).context("cannot lock the boot entries")?;
     Ok(file)
 }
 
@@ -145,7 +147,7 @@ impl Esp<'_> {
         ["efi", "json"].map(|ending| self.0.join(format!("EFI/muster/{slot}.{ending}")))
     }
 
-    pub fn image(self, slot: BootSlot) -> Result<OsImage, String> {
+    pub fn image(self, slot: BootSlot) -> Result<OsImage> {
         OsImage::read(&self.files_of(slot)[1])
     }
 
@@ -159,7 +161,7 @@ impl Esp<'_> {
     }
 
     /// Replaces the entries, with all their tries. After any step, the preferred one is the old or the new one.
-    pub fn replace(self, wanted: &[BootEntry]) -> Result<(), String> {
+    pub fn replace(self, wanted: &[BootEntry]) -> Result<()> {
         let old = self.entries();
         let highest = old.first().map_or(0, |stored| stored.number) + wanted.len() as u64;
         for (entry, number) in wanted.iter().zip((0..=highest).rev()) {
@@ -169,17 +171,18 @@ impl Esp<'_> {
         old.iter().try_for_each(|stored| self.remove(stored))
     }
 
-    pub fn remove(self, stored: &StoredEntry) -> Result<(), String> {
+    pub fn remove(self, stored: &StoredEntry) -> Result<()> {
         remove_file(self.0.join(DIRECTORY).join(&stored.name))
     }
 
     /// Takes the remaining tries from an entry.
-    pub fn exhaust(self, stored: &StoredEntry) -> Result<(), String> {
+    pub fn exhaust(self, stored: &StoredEntry) -> Result<()> {
         let directory = self.0.join(DIRECTORY);
         let exhausted =
             directory.join(format!("muster-{}+0-{}.conf", stored.number, stored.entry.tries()));
-        fs::rename(directory.join(&stored.name), exhausted).cannot("rename the boot entry")?;
-        muster_files::sync_directory(&directory).cannot("rename the boot entry")
+        fs::rename(directory.join(&stored.name), exhausted)
+            .context("cannot rename the boot entry")?;
+        muster_files::sync_directory(&directory).context("cannot rename the boot entry")
     }
 }
 

@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
+use anyhow::{Context as _, Result};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use crate::report::{DiskStep, DiskWork};
-use crate::run::{Attempted as _, run};
+use crate::run::run;
 
 /// Bytes at each end that are always written. A disk ignores a discard of less than its own unit.
 const EDGE: u64 = 64 << 20;
@@ -17,7 +18,7 @@ const SAMPLES: u64 = 1024;
 const BLOCK: usize = 4096;
 
 /// Erases the first bytes of a device.
-pub(crate) fn zero(device: &str, bytes: u64) -> Result<(), String> {
+pub(crate) fn zero(device: &str, bytes: u64) -> Result<()> {
     let _step = DiskStep::begin(&format!("erases {device}"), DiskWork::Erase, device, Some(bytes));
     let discard = |bytes: u64| {
         run("blkdiscard", &["--force", "--length", &bytes.to_string(), device]).is_ok()
@@ -35,7 +36,7 @@ pub(crate) fn zero(device: &str, bytes: u64) -> Result<(), String> {
         }
         file.sync_all()
     });
-    zeroed.cannot(format!("erase {device}"))
+    zeroed.with_context(|| format!("cannot erase {device}"))
 }
 
 /// Discards a device, and returns true if that has left zeros. A disk may ignore a discard, and to read all of it would

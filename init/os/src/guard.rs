@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use anyhow::{Context as _, Result};
 use muster_boot::state_format::read_feature_level;
 use muster_boot::{BootEvent, BootFacts, BootRecord, BootSlot, SlotDirectory, step};
 use muster_config::DEFAULT_STATE_DIR;
@@ -15,7 +16,7 @@ use crate::entries::{self, BootEntry, Esp, StoredEntry, loader_variable};
 use crate::image::is_signed;
 use crate::paths::ESP;
 use crate::report::{DiskStep, DiskWork, size_of};
-use crate::run::{Attempted as _, read_text};
+use crate::run::read_text;
 use crate::stored::{self, FAILED_ARGUMENTS, MachineDefinition};
 
 fn esp() -> Esp<'static> {
@@ -94,13 +95,9 @@ fn have_failed(arguments: &[String]) -> bool {
 
 /// Writes the entries that the record asks for, unless they are there. `refills`: this boot has proven itself, so it
 /// gets its try back.
-pub fn synchronize(
-    booted: BootSlot,
-    wanted_arguments: Vec<String>,
-    refills: bool,
-) -> Result<(), String> {
+pub fn synchronize(booted: BootSlot, wanted_arguments: Vec<String>, refills: bool) -> Result<()> {
     let _lock = entries::lock()?;
-    let record = slots().read().cannot("read the boot record")?;
+    let record = slots().read().context("cannot read the boot record")?;
     let next = record.next().filter(|next| esp().image(*next).is_ok()).unwrap_or(booted);
     let plan = BootPlan {
         booted,
@@ -135,7 +132,7 @@ fn passed_over(booted: BootSlot) -> (Vec<StoredEntry>, Option<StoredEntry>) {
 }
 
 /// Records the entries that did not boot. To be called once, before `muster-init` starts.
-pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<(), String> {
+pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<()> {
     forget_choices();
     let mut failed = Vec::new();
     for StoredEntry { entry, .. } in passed_over(booted).0 {
@@ -156,7 +153,7 @@ pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<(), String> 
             step(record, BootEvent::Unusable { slot, reason }, &facts);
         }
     };
-    slots().update(fall_back).cannot("record the fallback")
+    slots().update(fall_back).context("cannot record the fallback")
 }
 
 /// Deletes the choices that an earlier installation, or a person at the menu, has left in the firmware.
@@ -181,13 +178,13 @@ pub fn can_give_up_trial(booted: BootSlot) -> bool {
 }
 
 /// Lets the next boot pass over the running entry, if that is on trial and there is another. Returns true then.
-pub fn give_up_trial(booted: BootSlot) -> Result<bool, String> {
+pub fn give_up_trial(booted: BootSlot) -> Result<bool> {
     let _lock = entries::lock()?;
     trial_entry(booted).map_or(Ok(false), |own| esp().exhaust(&own).map(|()| true))
 }
 
 /// Gives the running entry its try back without a boot record, on a machine whose state is unusable.
-pub fn refill_without_record(booted: BootSlot) -> Result<(), String> {
+pub fn refill_without_record(booted: BootSlot) -> Result<()> {
     let _lock = entries::lock()?;
     let usable =
         esp().entries().into_iter().filter(|one| one.tries_left > 0 || one.entry.slot == booted);
@@ -196,16 +193,16 @@ pub fn refill_without_record(booted: BootSlot) -> Result<(), String> {
 }
 
 /// Reads the whole root if there is another slot. dm-verity panics at a damaged block, and that costs a try.
-pub fn verify_root(booted: BootSlot) -> Result<(), String> {
+pub fn verify_root(booted: BootSlot) -> Result<()> {
     if esp().entries().iter().all(|stored| stored.entry.slot == booted || stored.tries_left == 0) {
         return Ok(());
     }
     let root = "/dev/mapper/root";
     let _step = DiskStep::begin("checks its image", DiskWork::Read, root, size_of(root));
-    let file = File::open(root).cannot("open the root")?;
+    let file = File::open(root).context("cannot open the root")?;
     io::copy(&mut io::BufReader::with_capacity(1 << 20, &file), &mut io::sink())
-        .cannot("read the root")?;
-    fadvise(&file, 0, None, Advice::DontNeed).cannot("free the root's pages")
+        .context("cannot read the root")?;
+    fadvise(&file, 0, None, Advice::DontNeed).context("cannot free the root's pages")
 }
 
 #[cfg(test)]

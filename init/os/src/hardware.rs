@@ -5,10 +5,11 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result};
 use muster_types::text::sanitize;
 use serde::{Deserialize, Serialize};
 
-use crate::run::{Attempted as _, names_in, read_text};
+use crate::run::{names_in, read_text};
 
 /// sysfs counts in these, whatever the disk's own are.
 const SECTOR: u64 = 512;
@@ -82,9 +83,9 @@ pub struct Link {
 }
 
 impl Disk {
-    pub fn partition(&self, name: &str) -> Result<&Partition, String> {
+    pub fn partition(&self, name: &str) -> Result<&Partition> {
         let found = self.partitions.iter().find(|partition| partition.name == name);
-        found.ok_or_else(|| format!("{} has no partition {name}", self.path))
+        found.with_context(|| format!("{} has no partition {name}", self.path))
     }
 
     /// Describes it for a message.
@@ -109,13 +110,13 @@ impl Disk {
     }
 
     /// Returns true if it has only zeros at both ends.
-    pub(crate) fn is_blank(&self) -> Result<bool, String> {
+    pub(crate) fn is_blank(&self) -> Result<bool> {
         let mut ends = vec![0; 2 * MARKED];
         let read = File::open(&self.path).and_then(|file| {
             file.read_exact_at(&mut ends[..MARKED], 0)?;
             file.read_exact_at(&mut ends[MARKED..], self.bytes.saturating_sub(MARKED as u64))
         });
-        read.cannot(format!("read {}", self.summary()))?;
+        read.with_context(|| format!("cannot read {}", self.summary()))?;
         Ok(ends == vec![0; 2 * MARKED])
     }
 }

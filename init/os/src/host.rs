@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use anyhow::{Context as _, Result};
 use muster_config::HostConfig;
 use muster_files::PRIVATE_MODE;
 
 use crate::paths::RUN;
-use crate::run::{Attempted as _, names_in, read_text, remove_file, run, write_file};
+use crate::run::{names_in, read_text, reason, remove_file, run, write_file};
 use crate::{data_disks, encryption, entries, extensions, hardware, network};
 
 const NETWORK: &str = "/run/systemd/network";
@@ -35,7 +36,7 @@ pub fn network_problem(config: &HostConfig) -> Option<String> {
 pub fn foresee_problems(config: &HostConfig) -> HostProblems {
     let configured = config.disks.as_deref().unwrap_or_default();
     let disks = configured.iter().filter_map(|disk| {
-        Some((data_disks::problem_path(disk), data_disks::check(disk, configured).err()?))
+        Some((data_disks::problem_path(disk), reason(&data_disks::check(disk, configured).err()?)))
     });
     let network = network_problem(config).map(|why| ("machine.network".to_owned(), why));
     disks.chain(network).chain(extensions::missing(config)).collect()
@@ -43,7 +44,7 @@ pub fn foresee_problems(config: &HostConfig) -> HostProblems {
 
 /// Writes the files of the network, the resolver and the clock, before those services start. Returns the names of the
 /// network's files that have changed or gone.
-pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {
+pub fn write_network(config: &HostConfig) -> Result<Vec<String>> {
     // No `..`: a new field must be applied here, or in `apply_at_boot`.
     let HostConfig {
         interfaces: _,
@@ -75,7 +76,7 @@ pub fn write_network(config: &HostConfig) -> Result<Vec<String>, String> {
     Ok(changed)
 }
 
-fn update(path: &Path, text: &str) -> Result<bool, String> {
+fn update(path: &Path, text: &str) -> Result<bool> {
     // A bond that has lost its first member keeps that address until the next boot.
     let without_address = |text: &str| {
         text.lines().filter(|line| !line.starts_with("MACAddress=")).collect::<Vec<_>>().join("\n")
@@ -102,7 +103,7 @@ pub fn changes_network(before: &HostConfig, after: &HostConfig) -> bool {
 }
 
 /// Applies the settings that need no reboot. Returns true if that may have cut the machine off.
-pub fn apply_live(config: &HostConfig) -> Result<bool, String> {
+pub fn apply_live(config: &HostConfig) -> Result<bool> {
     let with_mtu = links_with_mtu();
     let (services, files): (Vec<_>, Vec<_>) =
         write_network(config)?.into_iter().partition(|name| name.starts_with("systemd-"));
@@ -128,14 +129,14 @@ pub fn apply_live(config: &HostConfig) -> Result<bool, String> {
 
 /// Starts the extensions, loads the modules, mounts the disks and sets the proxy, before `musterd` starts. It can be
 /// repeated. The problems of extensions stop no machine, so only [`booted`] has them.
-pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
+pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems> {
     let extensions = Some(extensions::start(config));
     let mut problems = HostProblems::new();
     for module in config.modules.iter().flatten() {
         let words =
             ["--", &module.name].into_iter().chain(module.parameters.iter().map(String::as_str));
         if let Err(why) = run("modprobe", &words.collect::<Vec<_>>()) {
-            problems.insert(format!("machine.kernel.modules.{}", module.name), why);
+            problems.insert(format!("machine.kernel.modules.{}", module.name), reason(&why));
         }
     }
     let of_disks = data_disks::provide(config.disks.as_deref().unwrap_or_default());
@@ -144,7 +145,7 @@ pub fn apply_at_boot(config: &HostConfig) -> Result<HostProblems, String> {
     let kernel_args = Some(entries::booted_arguments());
     let booted = HostConfig { kernel_args, extensions, ..config.clone() };
     let record =
-        serde_json::to_vec(&(booted.at_boot(), &problems)).cannot("encode the settings")?;
+        serde_json::to_vec(&(booted.at_boot(), &problems)).context("cannot encode the settings")?;
     write_file(Path::new(RUN).join(BOOTED), record, PRIVATE_MODE)?;
     // They are not in the record: `musterd` tries the disks again, and reports what still fails.
     problems.extend(of_disks);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::{Context as _, Result, anyhow};
 use data_encoding::HEXLOWER;
 use muster_boot::{Digest, InstalledRelease};
 use muster_types::FeatureLevel;
@@ -9,7 +10,6 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::paths::PCR_KEY;
-use crate::run::Attempted as _;
 
 /// The file with the [`OsImage`].
 pub const DESCRIPTION: &str = "os";
@@ -52,13 +52,15 @@ pub fn is_signed() -> bool {
 }
 
 impl OsImage {
-    pub fn read(path: &Path) -> Result<Self, String> {
-        let bytes = std::fs::read(path).cannot(format!("read {}", path.display()))?;
-        Self::parse(&bytes).map_err(|why| format!("{}: {why}", path.display()))
+    pub fn read(path: &Path) -> Result<Self> {
+        let bytes =
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        Self::parse(&bytes).with_context(|| format!("{}", path.display()))
     }
 
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let image: Self = serde_json::from_slice(bytes).cannot("read the image's description")?;
+    fn parse(bytes: &[u8]) -> Result<Self> {
+        let image: Self =
+            serde_json::from_slice(bytes).context("cannot read the image's description")?;
         let is_hash =
             image.root_hash.len() == 64 && image.root_hash.bytes().all(|b| b.is_ascii_hexdigit());
         let has_control = [&image.version, &image.command_line]
@@ -67,7 +69,7 @@ impl OsImage {
         if is_hash && !has_control {
             Ok(image)
         } else {
-            Err("is no description of an image".to_owned())
+            Err(anyhow!("is no description of an image"))
         }
     }
 

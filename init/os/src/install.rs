@@ -6,6 +6,7 @@ mod choice;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result};
 use muster_boot::BootSlot;
 use muster_config::NodeConfig;
 use muster_files::PRIVATE_MODE;
@@ -20,7 +21,7 @@ use crate::image::{self, OsImage};
 use crate::luks::Binding;
 use crate::paths::{CONFIG, LIVE, PARTITIONS};
 use crate::report::{DiskStep, DiskWork, size_of};
-use crate::run::{Attempted as _, names_in, read_text, run, settle, write_file};
+use crate::run::{names_in, read_text, run, settle, write_file};
 use crate::secure_boot;
 use crate::seed::{PRIVATE, Seed};
 use crate::system_disk::{ESP_PARTITION, booted_partition, erase_unless_encrypted};
@@ -36,7 +37,7 @@ const KEYS: &str = "loader/keys/auto";
 const BOOT_OPTION: &str = "Muster OS";
 
 /// Chooses among the disks of this machine. `is_attended`: an operator has sent the file. Changes nothing.
-pub fn choose_here(config: &NodeConfig, is_attended: bool) -> Result<Disk, String> {
+pub fn choose_here(config: &NodeConfig, is_attended: bool) -> Result<Disk> {
     let (mut disks, booted) = (hardware::disks(), booted_partition().ok());
     let (configured, mut for_data) = (config.host.disks.as_deref().unwrap_or_default(), Vec::new());
     for wanted in configured {
@@ -66,12 +67,7 @@ fn live_file(name: &str) -> PathBuf {
 }
 
 /// Installs the image in `source`, or else the running one, with the files of the configuration partition.
-pub fn install(
-    disk: &Disk,
-    source: Option<&Path>,
-    config: &NodeConfig,
-    seed: &Seed,
-) -> Result<(), String> {
+pub fn install(disk: &Disk, source: Option<&Path>, config: &NodeConfig, seed: &Seed) -> Result<()> {
     let file = |name: &str| source.map_or_else(|| live_file(name), |source| source.join(name));
     let image = OsImage::read(&file(image::DESCRIPTION))?;
     secure_boot::check_uki(&file(image::KERNEL))?;
@@ -129,7 +125,7 @@ pub fn install(
 }
 
 /// `sources`: the image's UKI and its description.
-fn make_esp(image: &OsImage, sources: [PathBuf; 2], config: &NodeConfig) -> Result<(), String> {
+fn make_esp(image: &OsImage, sources: [PathBuf; 2], config: &NodeConfig) -> Result<()> {
     let root = Path::new(WORK).join("esp");
     let esp = Esp(&root);
     let loader = Path::new(LIVE).join("loader");
@@ -137,7 +133,11 @@ fn make_esp(image: &OsImage, sources: [PathBuf; 2], config: &NodeConfig) -> Resu
     let names = [LOADER, "loader/loader.conf"].map(str::to_owned).into_iter().chain(keys);
     let of_loader = names.map(|name| (loader.join(&name), root.join(&name)));
     for (from, to) in sources.into_iter().zip(esp.files_of(BootSlot::A)).chain(of_loader) {
-        write_file(to, fs::read(&from).cannot(format!("read {}", from.display()))?, PRIVATE_MODE)?;
+        write_file(
+            to,
+            fs::read(&from).with_context(|| format!("cannot read {}", from.display()))?,
+            PRIVATE_MODE,
+        )?;
     }
     let plain = BootEntry { slot: BootSlot::A, arguments: Vec::new(), is_on_trial: false };
     let arguments = config.host.kernel_args.clone();
@@ -147,18 +147,18 @@ fn make_esp(image: &OsImage, sources: [PathBuf; 2], config: &NodeConfig) -> Resu
 }
 
 /// Makes the whole partition in memory, so that no secret reaches the disk in the clear. Returns the seed for the disk.
-fn make_encrypted_config(seed: &Seed, recovery_keys: &[String]) -> Result<Seed, String> {
+fn make_encrypted_config(seed: &Seed, recovery_keys: &[String]) -> Result<Seed> {
     let (path, (public, private)) = (format!("{WORK}/config"), seed.split()?);
     File::create(&path)
         .and_then(|file| file.set_len(CONFIG_BYTES))
-        .cannot("create the partition")?;
+        .context("cannot create the partition")?;
     let written =
         NewConfig::collect(&[(PRIVATE, &private)])?.write(&path, recovery_keys, Binding::ImageOnly);
     encryption::close().and(written).map(|_| public)
 }
 
 /// Makes the firmware start this disk next, although the medium may come first in its order.
-pub fn boot_next(disk: &Disk) -> Result<(), String> {
+pub fn boot_next(disk: &Disk) -> Result<()> {
     let (esp, loader) =
         (disk.partition(ESP_PARTITION)?, format!("\\{}", LOADER.replace('/', "\\")));
     let find = |listing: &str| {
@@ -182,6 +182,9 @@ pub fn boot_next(disk: &Disk) -> Result<(), String> {
         ];
         number = find(&run("efibootmgr", &options)?);
     }
-    run("efibootmgr", &["--bootnext", &number.ok_or("the firmware has not kept the boot option")?])
-        .map(drop)
+    run(
+        "efibootmgr",
+        &["--bootnext", &number.context("the firmware has not kept the boot option")?],
+    )
+    .map(drop)
 }

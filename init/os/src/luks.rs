@@ -6,13 +6,14 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use anyhow::{Context as _, Result, anyhow};
 use muster_files::PRIVATE_MODE;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::paths::{PCR_KEY, RUN};
-use crate::run::{Attempted as _, run, write_file};
+use crate::run::{run, write_file};
 use crate::tpm;
 
 const CIPHER: &str = "aes-xts-plain64";
@@ -51,15 +52,15 @@ pub(crate) struct Header {
 
 impl Header {
     /// cryptsetup accepts a null cipher, with which a thief could plant data or a key slot.
-    fn parse(text: &str) -> Result<Self, String> {
-        let header: Self = serde_json::from_str(text).cannot("read the LUKS header")?;
+    fn parse(text: &str) -> Result<Self> {
+        let header: Self = serde_json::from_str(text).context("cannot read the LUKS header")?;
         let areas = header.keyslots.values().map(|slot| &slot["area"]);
         let is_encrypted =
             areas.chain(header.segments.values()).all(|one| one["encryption"] == CIPHER);
         if is_encrypted && header.segments.len() == 1 {
             return Ok(header);
         }
-        Err("somebody has changed the cipher in its LUKS header".to_owned())
+        Err(anyhow!("somebody has changed the cipher in its LUKS header"))
     }
 
     pub(crate) fn envelope(&self) -> Option<String> {
@@ -79,7 +80,7 @@ pub(crate) fn mapped(name: &str) -> String {
 }
 
 /// Closes a volume, if it is open.
-pub(crate) fn close(name: &str) -> Result<(), String> {
+pub(crate) fn close(name: &str) -> Result<()> {
     if Path::new(&mapped(name)).exists() {
         run("cryptsetup", &["close", name])?;
     }
@@ -97,20 +98,20 @@ impl Volume<'_> {
     }
 
     /// Returns a checked copy of the header, in memory. A forged disk could change its own after the check.
-    fn copy_header(self) -> Result<NamedTempFile, String> {
+    fn copy_header(self) -> Result<NamedTempFile> {
         let copied = NamedTempFile::new_in(RUN).and_then(|mut copy| {
             io::copy(&mut File::open(self.0)?.take(HEADER_BYTES), copy.as_file_mut()).map(|_| copy)
         });
-        let copy = copied.cannot("read the LUKS header")?;
+        let copy = copied.context("cannot read the LUKS header")?;
         Volume(&copy.path().to_string_lossy()).header().map(|_| copy)
     }
 
-    pub(crate) fn header(self) -> Result<Header, String> {
+    pub(crate) fn header(self) -> Result<Header> {
         Header::parse(&run("cryptsetup", &["luksDump", "--dump-json-metadata", self.0])?)
     }
 
     /// Writes only the header, so the size of the device does not matter. The passphrase is random, and needs no stretching.
-    pub(crate) fn format(self, key_file: &str) -> Result<(), String> {
+    pub(crate) fn format(self, key_file: &str) -> Result<()> {
         let offset = format!("--offset={}", HEADER_BYTES / 512);
         let options = ["--batch-mode", "--pbkdf=pbkdf2", "--pbkdf-force-iterations=1000", &offset];
         let rest = ["--type=luks2", "--cipher", CIPHER, "--key-file", key_file, self.0];
@@ -118,14 +119,14 @@ impl Volume<'_> {
     }
 
     /// Opens it under a name, or else only checks the passphrase.
-    pub(crate) fn open(self, key_file: &str, name: Option<&str>) -> Result<(), String> {
+    pub(crate) fn open(self, key_file: &str, name: Option<&str>) -> Result<()> {
         let (copy, name) = (self.copy_header()?, name.unwrap_or("--test-passphrase"));
         let header = format!("--header={}", copy.path().display());
         let options = ["--disable-external-tokens", &header, "--key-file", key_file, self.0, name];
         run("cryptsetup", &[&["open"][..], &options].concat()).map(drop)
     }
 
-    pub(crate) fn unseal(self, name: &str) -> Result<(), String> {
+    pub(crate) fn unseal(self, name: &str) -> Result<()> {
         let copy = self.copy_header()?;
         let (device, header) = (tpm::DEVICE, copy.path().display());
         let options = format!("tpm2-device={device},header={header},headless=yes,tries=1");
@@ -133,7 +134,7 @@ impl Volume<'_> {
     }
 
     /// Replaces the seal, unless there is one with the same policy.
-    pub(crate) fn seal(self, key_file: &str, binding: Binding) -> Result<(), String> {
+    pub(crate) fn seal(self, key_file: &str, binding: Binding) -> Result<()> {
         let mut pcrs = format!("--tpm2-pcrs=12:sha256={}", "0".repeat(64));
         if binding == Binding::SecureBoot {
             pcrs = format!("{pcrs}+{SECURE_BOOT_PCR}:sha256");
@@ -144,11 +145,11 @@ impl Volume<'_> {
         run("systemd-cryptenroll", &[&["--wipe-slot=tpm2"][..], &policy, &rest].concat()).map(drop)
     }
 
-    pub(crate) fn remove_seal(self) -> Result<(), String> {
+    pub(crate) fn remove_seal(self) -> Result<()> {
         run("systemd-cryptenroll", &["--wipe-slot=tpm2", self.0]).map(drop)
     }
 
-    pub(crate) fn set_envelope(self, envelope: &str) -> Result<(), String> {
+    pub(crate) fn set_envelope(self, envelope: &str) -> Result<()> {
         let ((id, kind), file) = (RECOVERY_TOKEN, format!("{RUN}/token.json"));
         let token = json!({"type": kind, "keyslots": [], "envelope": envelope});
         write_file(&file, token.to_string(), PRIVATE_MODE)?;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
+use anyhow::{Context as _, Result};
 use muster_config::{Addressing, BondConfig, HostConfig, InterfaceConfig};
 use muster_types::text::sanitize;
 
 use crate::hardware::Link;
 use crate::paths::RUN;
-use crate::run::Attempted as _;
 
 /// Bytes of a link's name (netdevice(7)).
 const MAX_NAME: usize = 15;
@@ -34,9 +34,9 @@ struct Renderer<'a> {
 
 /// Keeps a card that appears from restoring the stored settings, until the file is closed. That would end a trial of other
 /// settings unnoticed, and they would count as good.
-pub fn lock() -> Result<File, String> {
+pub fn lock() -> Result<File> {
     let file = File::create(Path::new(RUN).join("network.lock"));
-    file.and_then(|file| file.lock().map(|()| file)).cannot("lock the network's settings")
+    file.and_then(|file| file.lock().map(|()| file)).context("cannot lock the network's settings")
 }
 
 /// An interface that cannot be made is left out, so that its links keep DHCP.

@@ -26,6 +26,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use muster_config::HostConfig;
 use muster_types::NodeName;
 
@@ -39,6 +40,7 @@ use self::state::{MetadataSource, PlatformState};
 use self::vmware::GuestInfo;
 use self::volume::{CONFIG_DRIVE, NOCLOUD};
 use crate::paths::{LIVE, is_muster_os};
+use crate::run::reason;
 use crate::seed::Seed;
 use crate::stored::{MachineDefinition, PlatformFacts, is_member};
 use crate::{encryption, hardware, host};
@@ -50,11 +52,11 @@ const PATIENCE: Duration = Duration::from_mins(2);
 const INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
 /// Reads the sources that need no network, at each boot before the network starts. Returns the user data if it is wanted.
-pub fn prepare(seed: &Seed, wants_user_data: bool) -> Result<Option<String>, String> {
+pub fn prepare(seed: &Seed, wants_user_data: bool) -> Result<Option<String>> {
     let mut state = begin(seed);
     state.hide_user_data_if(is_installed());
     state.store()?;
-    time_servers::write(state.platform, seed).unwrap_or_else(|why| log(&why));
+    time_servers::write(state.platform, seed).unwrap_or_else(|why| log(&reason(&why)));
     // It has its facts, and a thief of the machine must not get a volume mounted.
     if encryption::is_active() {
         return Ok(None);
@@ -63,25 +65,21 @@ pub fn prepare(seed: &Seed, wants_user_data: bool) -> Result<Option<String>, Str
     if wants_user_data {
         return read;
     }
-    Ok(read.inspect_err(|why| log(why)).unwrap_or_default())
+    Ok(read.inspect_err(|why| log(&reason(why))).unwrap_or_default())
 }
 
 /// Runs in a thread of the agent. While `wants_user_data` holds, `offer` gets the user data, or the reason against it.
-pub fn follow(
-    seed: &Seed,
-    wants_user_data: impl Fn() -> bool,
-    offer: impl Fn(Result<String, String>),
-) {
+pub fn follow(seed: &Seed, wants_user_data: impl Fn() -> bool, offer: impl Fn(Result<String>)) {
     // A boot without a usable disk may have left it out.
     if PlatformState::read().is_none() {
-        prepare(seed, false).map_or_else(|why| log(&why), drop);
+        prepare(seed, false).map_or_else(|why| log(&reason(&why)), drop);
     }
     let (mut state, network) =
         (PlatformState::read().unwrap_or_default(), PlatformFacts::read().network);
     // The maintenance mode must be reachable without DHCP too.
-    if MachineDefinition::read() == Ok(None) && network != HostConfig::default() {
+    if matches!(MachineDefinition::read(), Ok(None)) && network != HostConfig::default() {
         host::apply_live(&network.with(seed.clone().host_while_locked()))
-            .map_or_else(|why| log(&why), drop);
+            .map_or_else(|why| log(&reason(&why)), drop);
     }
     let has_service = state.source == MetadataSource::Service;
     let mut service =
@@ -104,10 +102,11 @@ pub fn follow(
             logged = problems;
             let stored = round.facts.map(|facts| facts.and_then(PlatformFacts::store));
             round.user_data.into_iter().for_each(&offer);
-            state.lacks_facts = stored.and_then(Result::err).filter(|_| is_patient);
+            state.lacks_facts =
+                stored.and_then(Result::err).filter(|_| is_patient).as_ref().map(reason);
         }
         state.hide_user_data_if(is_installed());
-        state.store().unwrap_or_else(|why| log(&why));
+        state.store().unwrap_or_else(|why| log(&reason(&why)));
         let is_served = service.as_ref().is_none_or(MetadataService::is_done);
         if is_served && !is_wanted && !rereads && state.exposes_user_data.is_none() {
             return;
@@ -153,20 +152,20 @@ fn log(line: &str) {
 
 /// Returns true if the machine has `node.yaml`, and will have it at its next boot.
 fn is_installed() -> bool {
-    !Path::new(LIVE).exists() && MachineDefinition::read() != Ok(None)
+    !Path::new(LIVE).exists() && !matches!(MachineDefinition::read(), Ok(None))
 }
 
-fn metadata_url(seed: &Seed) -> Result<Option<MetadataUrl>, String> {
+fn metadata_url(seed: &Seed) -> Result<Option<MetadataUrl>> {
     seed.metadata_url.as_deref().map(str::parse).transpose()
 }
 
 /// Chooses the platform, and closes its metadata service to pods.
 fn begin(seed: &Seed) -> PlatformState {
-    let named = seed.platform.as_deref().map(str::parse).transpose();
+    let named = seed.platform.as_deref().map(str::parse).transpose().map_err(anyhow::Error::msg);
     let (named, url) = match named.and_then(|named| Ok((named, metadata_url(seed)?))) {
         Ok(both) => both,
         Err(why) => {
-            let problem = Some(format!("has a wrong platform in its image: {why}"));
+            let problem = Some(format!("has a wrong platform in its image: {why:#}"));
             return PlatformState { problem, ..PlatformState::default() };
         }
     };
@@ -175,15 +174,15 @@ fn begin(seed: &Seed) -> PlatformState {
     let mut state = PlatformState::new(platform, has(NOCLOUD), has(CONFIG_DRIVE));
     if state.platform.is_cloud() {
         let why = firewall::install(state.platform, url).err();
-        state.problem = why.map(|why| format!("cannot keep pods from its user data: {why}"));
+        state.problem = why.map(|why| format!("cannot keep pods from its user data: {why:#}"));
     }
     state
 }
 
 /// Stores the facts of a volume or of the hypervisor, and returns the user data if it is wanted.
-fn read_local(state: &PlatformState, is_wanted: bool) -> Result<Option<String>, String> {
+fn read_local(state: &PlatformState, is_wanted: bool) -> Result<Option<String>> {
     let links = hardware::links();
-    let take = |facts: Result<PlatformFacts, String>, read: ReadFile<'_>, name: &str| {
+    let take = |facts: Result<PlatformFacts>, read: ReadFile<'_>, name: &str| {
         facts?.store()?;
         is_wanted.then(|| user_data::decode(state.platform, read(name)?)).transpose()
     };

@@ -7,11 +7,10 @@ use std::io::{Read as _, Write as _};
 use age::secrecy::ExposeSecret as _;
 use age::x25519::{Identity, Recipient};
 use age::{Decryptor, Encryptor};
+use anyhow::{Context as _, Result, anyhow, bail};
 use data_encoding::{BASE64, HEXLOWER};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
-
-use crate::run::Attempted as _;
 
 const PASSPHRASE_BYTES: usize = 32;
 
@@ -51,41 +50,41 @@ pub fn new_key() -> (String, String) {
     (format!("# public key: {public}\n{}\n", key.to_string().expose_secret()), public)
 }
 
-fn recipients(keys: &[String]) -> Result<Vec<Recipient>, String> {
-    let wrong = |key| format!("the recovery key {key} is mistyped; copy it again");
+fn recipients(keys: &[String]) -> Result<Vec<Recipient>> {
+    let wrong = |key| anyhow!("the recovery key {key} is mistyped; copy it again");
     keys.iter().map(|key| key.parse().map_err(|_| wrong(key))).collect()
 }
 
 /// Refuses public keys with a wrong checksum.
-pub fn check_keys(keys: &[String]) -> Result<(), String> {
+pub fn check_keys(keys: &[String]) -> Result<()> {
     recipients(keys).map(drop)
 }
 
 impl DiskSecret {
     /// Returns the envelope, in base64.
-    pub(crate) fn wrap(&self, keys: &[String]) -> Result<String, String> {
+    pub(crate) fn wrap(&self, keys: &[String]) -> Result<String> {
         let recipients = recipients(keys)?;
         let all = recipients.iter().map(|one| -> &dyn age::Recipient { one });
-        let encryptor = Encryptor::with_recipients(all).cannot("encrypt the passphrase")?;
+        let encryptor = Encryptor::with_recipients(all).context("cannot encrypt the passphrase")?;
         let written = encryptor.wrap_output(Vec::new()).and_then(|mut writer| {
             writer.write_all(&serde_json::to_vec(self)?)?;
             writer.finish()
         });
-        Ok(BASE64.encode(&written.cannot("encrypt the passphrase")?))
+        Ok(BASE64.encode(&written.context("cannot encrypt the passphrase")?))
     }
 
     /// Opens an envelope with any private key in a file.
-    pub fn unwrap_with(envelope: &str, key_file: &str) -> Result<Self, String> {
+    pub fn unwrap_with(envelope: &str, key_file: &str) -> Result<Self> {
         let lines = key_file.lines();
         let keys: Vec<Identity> = lines.filter_map(|line| line.trim().parse().ok()).collect();
         if keys.is_empty() {
-            return Err("the file has no line that begins with AGE-SECRET-KEY-1".to_owned());
+            bail!("the file has no line that begins with AGE-SECRET-KEY-1");
         }
-        let damaged = || "the disk's header is damaged".to_owned();
+        let damaged = || anyhow!("the disk's header is damaged");
         let bytes = BASE64.decode(envelope.as_bytes()).map_err(|_| damaged())?;
         let decryptor = Decryptor::new_buffered(&bytes[..]).map_err(|_| damaged())?;
         let opened = decryptor.decrypt(keys.iter().map(|key| -> &dyn age::Identity { key }));
-        let mut reader = opened.map_err(|_| "it is no recovery key of this disk".to_owned())?;
+        let mut reader = opened.map_err(|_| anyhow!("it is no recovery key of this disk"))?;
         let mut json = Vec::new();
         reader.read_to_end(&mut json).map_err(|_| damaged())?;
         serde_json::from_slice(&json).map_err(|_| damaged())
@@ -116,10 +115,14 @@ mod tests {
             (&envelope, &second.1, "AGE-SECRET-KEY-1"),
             (&BASE64.encode(&changed), &first.0, "damaged"),
         ] {
-            assert!(DiskSecret::unwrap_with(envelope, file).unwrap_err().contains(problem));
+            assert!(
+                format!("{:#}", DiskSecret::unwrap_with(envelope, file).unwrap_err())
+                    .contains(problem)
+            );
         }
         assert!(
-            secret.wrap(&[format!("age1{}", "q".repeat(58))]).unwrap_err().contains("mistyped")
+            format!("{:#}", secret.wrap(&[format!("age1{}", "q".repeat(58))]).unwrap_err())
+                .contains("mistyped")
         );
     }
 

@@ -10,6 +10,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_config::DEFAULT_STATE_DIR;
 use muster_types::text::{sanitize, sanitize_within};
 use rustix::fs::{AtFlags, OFlags, syncfs, unlinkat};
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use self::tree::{Survey, Treatment, open_below, walk};
 use crate::encryption;
 use crate::paths::STATE;
-use crate::run::{Attempted as _, names_in, remove_file, run};
+use crate::run::{names_in, remove_file, run};
 use crate::space::{StateRoom, keeper};
 use crate::system_disk::SystemDisk;
 
@@ -91,12 +92,12 @@ impl RepairAction {
     }
 
     /// Returns the reply.
-    pub fn carry_out(&self, system: Option<&SystemDisk>) -> Result<String, String> {
-        let system = system.ok_or(
+    pub fn carry_out(&self, system: Option<&SystemDisk>) -> Result<String> {
+        let system = system.context(
             "it does not run from its disk; `musterctl os reboot` starts the installed node",
         )?;
         if encryption::is_locked() {
-            return Err("its disk is locked; run `musterctl os unlock` first".to_owned());
+            bail!("its disk is locked; run `musterctl os unlock` first");
         }
         let (state, deadline) = (StateFiles(Path::new(STATE)), Some(Instant::now() + TIME_LIMIT));
         let is_partial = match self {
@@ -122,7 +123,7 @@ impl RepairAction {
             }
             Self::Delete { path } => {
                 require_state()?;
-                let mounts = fs::read("/proc/self/mounts").cannot("list the mounts")?;
+                let mounts = fs::read("/proc/self/mounts").context("cannot list the mounts")?;
                 check_deletion(path, &String::from_utf8_lossy(&mounts))?;
                 state.delete(path, deadline)?
             }
@@ -141,13 +142,13 @@ impl RepairAction {
 }
 
 /// A reply is taken line by line, and each line has a limit.
-fn encode(reply: &impl Serialize) -> Result<String, String> {
-    serde_json::to_string_pretty(reply).cannot("encode the reply")
+fn encode(reply: &impl Serialize) -> Result<String> {
+    serde_json::to_string_pretty(reply).context("cannot encode the reply")
 }
 
-pub(crate) fn require_state() -> Result<StateRoom, String> {
+pub(crate) fn require_state() -> Result<StateRoom> {
     let advice = if encryption::is_locked() { "unlock" } else { "fsck" };
-    StateRoom::read().ok_or_else(|| {
+    StateRoom::read().with_context(|| {
         format!(
             "its state partition is not mounted; on its own system, run `musterctl os {advice}`"
         )
@@ -155,7 +156,7 @@ pub(crate) fn require_state() -> Result<StateRoom, String> {
 }
 
 /// Deletes containerd's directory. To be called at the boot: a running containerd has mounts and open files in it.
-pub fn delete_images() -> Result<(), String> {
+pub fn delete_images() -> Result<()> {
     let (state, releases) = (StateFiles(Path::new(STATE)), format!("{DEFAULT_STATE_DIR}/releases"));
     // Without this mark (init/src/releases/stored.rs), `musterd` imports an archive that the cluster keeps again.
     for release in names_in(&releases) {
@@ -165,31 +166,31 @@ pub fn delete_images() -> Result<(), String> {
         }
     }
     let images = format!("{DEFAULT_STATE_DIR}/kubernetes/containerd");
-    if fs::exists(&images).cannot(format!("read {images}"))? {
+    if fs::exists(&images).with_context(|| format!("cannot read {images}"))? {
         state.delete(&images, None)?;
     }
     state.sync()
 }
 
 /// Returns the part of a path that follows `/var`.
-fn below_state(path: &str) -> Result<PathBuf, String> {
+fn below_state(path: &str) -> Result<PathBuf> {
     let rest = Path::new(path).strip_prefix(STATE).ok();
     let is_plain = |rest: &&Path| rest.components().all(|one| matches!(one, Component::Normal(_)));
     let refusal =
         || format!("{} is not a plain path in {STATE}; name one without `..`", sanitize(path));
-    Ok(rest.filter(is_plain).ok_or_else(refusal)?.components().collect())
+    Ok(rest.filter(is_plain).with_context(refusal)?.components().collect())
 }
 
 /// Refuses a path that has the node's own data, or a mount of `/proc/self/mounts`.
-fn check_deletion(path: &str, mounts: &str) -> Result<(), String> {
+fn check_deletion(path: &str, mounts: &str) -> Result<()> {
     let (shown, own) = (sanitize(path), Path::new(DEFAULT_STATE_DIR));
     let path = Path::new(STATE).join(below_state(path)?);
     let is_snapshot = path.parent() == Some(&own.join("snapshots"));
     if own.starts_with(&path) || path.starts_with(own) && !is_snapshot {
-        return Err(format!(
+        bail!(
             "{shown} has data of the node itself, such as Raft's and etcd's, so nothing was deleted; \
              name another directory, or use --images or --logs"
-        ));
+        );
     }
     let unescape = |point: &str| {
         let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
@@ -197,7 +198,7 @@ fn check_deletion(path: &str, mounts: &str) -> Result<(), String> {
     };
     let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(unescape);
     match points.find(|point| Path::new(point).starts_with(&path)) {
-        Some(point) => Err(format!(
+        Some(point) => Err(anyhow!(
             "a disk or a volume is mounted at {}, so nothing was deleted; name a directory beside it",
             sanitize(&point)
         )),
@@ -209,23 +210,23 @@ fn check_deletion(path: &str, mounts: &str) -> Result<(), String> {
 struct StateFiles<'a>(&'a Path);
 
 impl StateFiles<'_> {
-    fn root(&self) -> Result<File, String> {
-        File::open(self.0).cannot(format!("open {STATE}"))
+    fn root(&self) -> Result<File> {
+        File::open(self.0).with_context(|| format!("cannot open {STATE}"))
     }
 
-    fn sync(&self) -> Result<(), String> {
-        syncfs(self.root()?).cannot(format!("write {STATE}"))
+    fn sync(&self) -> Result<()> {
+        syncfs(self.root()?).with_context(|| format!("cannot write {STATE}"))
     }
 
-    fn open(&self, below: &Path) -> Result<Result<OwnedFd, Errno>, String> {
+    fn open(&self, below: &Path) -> Result<Result<OwnedFd, Errno>> {
         Ok(open_below(self.root()?, &Path::new(".").join(below), OFlags::DIRECTORY))
     }
 
-    fn measure(&self, path: &str, deadline: Option<Instant>) -> Result<SpaceReport, String> {
+    fn measure(&self, path: &str, deadline: Option<Instant>) -> Result<SpaceReport> {
         let directory = self.open(&below_state(path)?)?.map_err(|error| refusal(path, error))?;
         let Survey { total, notable, is_partial } =
             walk(directory, Treatment::Measure, deadline)
-                .cannot(format!("measure {}", sanitize(path)))?;
+                .with_context(|| format!("cannot measure {}", sanitize(path)))?;
         let all = notable.into_iter().map(|(below, amount)| (Path::new(path).join(below), amount));
         let entries = [(path.into(), total)].into_iter().chain(all).map(|(path, amount)| {
             let path = sanitize_within(&path.to_string_lossy(), MAX_PATH);
@@ -235,7 +236,7 @@ impl StateFiles<'_> {
     }
 
     /// Returns true if files are left at the deadline.
-    fn delete(&self, path: &str, deadline: Option<Instant>) -> Result<bool, String> {
+    fn delete(&self, path: &str, deadline: Option<Instant>) -> Result<bool> {
         let (below, refuse) = (below_state(path)?, |error| refusal(path, error));
         let (parent, name) =
             below.parent().zip(below.file_name()).ok_or_else(|| refuse(Errno::BUSY))?;
@@ -252,21 +253,21 @@ impl StateFiles<'_> {
             }
             Err(error) => return Err(refuse(error)),
         };
-        deleted.cannot(format!("delete all of {}", sanitize(path)))
+        deleted.with_context(|| format!("cannot delete all of {}", sanitize(path)))
     }
 
     /// Returns true if files are left at the deadline.
-    fn empty_logs(&self, deadline: Option<Instant>) -> Result<bool, String> {
+    fn empty_logs(&self, deadline: Option<Instant>) -> Result<bool> {
         let directory = match self.open(&below_state(POD_LOGS)?)? {
             Err(Errno::NOENT | Errno::XDEV) => return Ok(false),
             opened => opened.map_err(|error| refusal(POD_LOGS, error))?,
         };
         let survey = walk(directory, Treatment::EmptyLogs, deadline);
-        Ok(survey.cannot("delete the logs of pods")?.is_partial)
+        Ok(survey.context("cannot delete the logs of pods")?.is_partial)
     }
 }
 
-fn refusal(path: &str, error: Errno) -> String {
+fn refusal(path: &str, error: Errno) -> anyhow::Error {
     let why = match error {
         Errno::NOENT => "does not exist".to_owned(),
         Errno::NOTDIR => "is no directory".to_owned(),
@@ -274,5 +275,5 @@ fn refusal(path: &str, error: Errno) -> String {
         Errno::XDEV => "is on another disk or volume".to_owned(),
         other => format!("cannot be opened: {other}"),
     };
-    format!("{} {why}; name a path that `musterctl os space` shows", sanitize(path))
+    anyhow!("{} {why}; name a path that `musterctl os space` shows", sanitize(path))
 }

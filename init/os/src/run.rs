@@ -1,36 +1,34 @@
-//! Running the programs of the image, and the messages of failures.
+//! Running the programs of the image, and its small files.
 
-use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use muster_types::error::chain;
+use anyhow::{Context as _, Result, anyhow};
 use muster_types::text::sanitize;
 
-/// Adds what was tried to an error.
-pub trait Attempted<T> {
-    fn cannot(self, what: impl Display) -> Result<T, String>;
+/// Returns an error with its causes as one line, for a log, a status or a reply.
+pub fn reason(error: &anyhow::Error) -> String {
+    muster_types::error::chain(error.as_ref())
 }
 
-impl<T, E: std::error::Error> Attempted<T> for Result<T, E> {
-    fn cannot(self, what: impl Display) -> Result<T, String> {
-        self.map_err(|error| format!("cannot {what}: {}", chain(&error)))
-    }
+/// Returns an error with the same text, for a failure that several results share.
+pub fn copy(error: &anyhow::Error) -> anyhow::Error {
+    anyhow!(reason(error))
 }
 
 /// Runs a program, and returns its output. The error has the end of its standard error.
-pub fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+pub fn run(program: &str, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", "/usr/sbin:/usr/bin").stdin(Stdio::null());
-    let output = command.output().cannot(format!("run {program}"))?;
+    let output = command.output().with_context(|| format!("cannot run {program}"))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<_> = errors.trim().lines().collect();
     let end = sanitize(&lines[lines.len().saturating_sub(2)..].join(" "));
-    Err(format!("{program} failed ({}): {end}", output.status))
+    Err(anyhow!("{program} failed ({}): {end}", output.status))
 }
 
 /// Returns a small file without white space around it; nothing if it cannot be read.
@@ -39,31 +37,27 @@ pub fn read_text(path: impl AsRef<Path>) -> String {
 }
 
 /// Returns the text of a file; `None` only if there is no such file. It is for reads that decide something.
-pub fn read_optional(path: impl AsRef<Path>) -> Result<Option<String>, String> {
+pub fn read_optional(path: impl AsRef<Path>) -> Result<Option<String>> {
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).cannot(format!("read {}", path.as_ref().display())),
+        read => read.map(Some).with_context(|| format!("cannot read {}", path.as_ref().display())),
     }
 }
 
 /// Replaces a file atomically, unless it has this content. Creates its directory.
-pub fn write_file(
-    path: impl AsRef<Path>,
-    bytes: impl AsRef<[u8]>,
-    mode: u32,
-) -> Result<(), String> {
+pub fn write_file(path: impl AsRef<Path>, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     let (path, parent) = (path.as_ref(), muster_files::parent(path.as_ref()));
-    fs::create_dir_all(parent).cannot(format!("create {}", parent.display()))?;
-    muster_files::replace_if_changed(path, bytes.as_ref(), mode).map_err(|error| chain(&error))
+    fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
+    muster_files::replace_if_changed(path, bytes.as_ref(), mode).map_err(Into::into)
 }
 
 /// Deletes a file for good, if it exists.
-pub fn remove_file(path: impl AsRef<Path>) -> Result<(), String> {
+pub fn remove_file(path: impl AsRef<Path>) -> Result<()> {
     let path = path.as_ref();
     match fs::remove_file(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error).cannot(format!("remove {}", path.display())),
-        Ok(()) => muster_files::sync_parent(path).map_err(|error| chain(&error)),
+        Err(error) => Err(error).with_context(|| format!("cannot remove {}", path.display())),
+        Ok(()) => muster_files::sync_parent(path).map_err(Into::into),
     }
 }
 
@@ -85,7 +79,7 @@ pub fn mounted_type(point: &str) -> Option<String> {
         .map(|mount| mount.fs_vfstype)
 }
 
-pub fn mount(device: &str, point: &str, kind: &str, options: &str) -> Result<(), String> {
+pub fn mount(device: &str, point: &str, kind: &str, options: &str) -> Result<()> {
     run("mount", &["--mkdir", "-t", kind, "-o", options, device, point]).map(drop)
 }
 

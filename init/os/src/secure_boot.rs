@@ -5,12 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use anyhow::{Context as _, Result, anyhow};
 use data_encoding::BASE64_MIME;
 use muster_files::PRIVATE_MODE;
 use ring::digest::{Context, SHA256};
 
 use crate::paths::RUN;
-use crate::run::{Attempted as _, run, write_file};
+use crate::run::{run, write_file};
 
 const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 const DATABASES: &str = "d719b2cb-3d3a-4596-a3bc-dad00e67656f";
@@ -87,11 +88,11 @@ fn refusal(
 }
 
 /// Refuses a UKI that the firmware would not start.
-pub fn check_uki(path: &Path) -> Result<(), String> {
+pub fn check_uki(path: &Path) -> Result<()> {
     if !is_enabled() {
         return Ok(());
     }
-    let file = fs::read(path).cannot(format!("read {}", path.display()))?;
+    let file = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let has_signed = |der: &[u8]| {
         // Two checks may run at once.
         let name = format!("{RUN}/{}.crt", muster_boot::Digest::of(der));
@@ -102,7 +103,7 @@ pub fn check_uki(path: &Path) -> Result<(), String> {
     };
     let [db, dbx] = ["db", "dbx"].map(|name| variable(name, DATABASES));
     let why = refusal(&file, [&db, &dbx], has_signed);
-    why.map_or(Ok(()), |why| Err(format!("the firmware would refuse the image: {why}")))
+    why.map_or(Ok(()), |why| Err(anyhow!("the firmware would refuse the image: {why}")))
 }
 
 #[cfg(test)]

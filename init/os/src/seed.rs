@@ -12,12 +12,11 @@ use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use anyhow::{Context as _, Result, bail};
 use muster_boot::Digest;
 use muster_config::{HostConfig, InterfaceConfig};
 use muster_types::OperatorKey;
 use serde::{Deserialize, Serialize};
-
-use crate::run::Attempted as _;
 
 /// Bytes of the region.
 pub const SIZE: usize = 1 << 20;
@@ -116,9 +115,9 @@ impl Seed {
     }
 
     /// Returns the two seeds of an encrypted disk: that for its partition, and the text for [`PRIVATE`].
-    pub(crate) fn split(&self) -> Result<(Self, String), String> {
+    pub(crate) fn split(&self) -> Result<(Self, String)> {
         let private = Self::default().with_private(self.clone());
-        let text = serde_json::to_string(&private).cannot("encode the seed")?;
+        let text = serde_json::to_string(&private).context("cannot encode the seed")?;
         // It outlives the erasure of that text.
         let image_key = private.image_key.filter(|_| self.must_erase);
         Ok((Self { image_key, ..self.clone() }, text))
@@ -142,12 +141,12 @@ impl Seed {
     }
 
     /// Returns the whole region.
-    pub fn encode(&self) -> Result<Vec<u8>, String> {
-        let json = serde_json::to_vec(self).cannot("encode the seed")?;
+    pub fn encode(&self) -> Result<Vec<u8>> {
+        let json = serde_json::to_vec(self).context("cannot encode the seed")?;
         let head = format!("{:0LENGTH_DIGITS$}{}", json.len(), Digest::of(&json));
         let mut region = [MAGIC, head.as_bytes(), &json].concat();
         if region.len() > HALF {
-            return Err(format!("the configuration needs more than the {HALF} bytes of the seed"));
+            bail!("the configuration needs more than the {HALF} bytes of the seed");
         }
         region.resize(SIZE, 0);
         Ok(region)
@@ -172,7 +171,7 @@ impl Seed {
     }
 
     /// Returns the offsets and bytes that replace `old`, in order. Whichever is torn, one seed stays whole.
-    fn writes(&self, old: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, String> {
+    fn writes(&self, old: &[u8]) -> Result<Vec<(u64, Vec<u8>)>> {
         let mut seed = self.encode()?;
         let zeros = seed.split_off(HALF);
         // Otherwise the second half may have the only one.
@@ -181,16 +180,16 @@ impl Seed {
     }
 
     /// Reads a partition or a file. A damaged seed is an empty one, which leaves the code of the console.
-    pub fn read(path: &Path) -> Result<Self, String> {
+    pub fn read(path: &Path) -> Result<Self> {
         let mut region = Vec::new();
         let read =
             File::open(path).and_then(|file| file.take(SIZE as u64).read_to_end(&mut region));
-        read.cannot(format!("read {}", path.display()))?;
+        read.with_context(|| format!("cannot read {}", path.display()))?;
         Ok(Self::recover(&region).unwrap_or_default())
     }
 
     /// Changes the seed in a partition or a file. It is written only if it differs.
-    pub fn update(path: &Path, change: impl FnOnce(&mut Self)) -> Result<(), String> {
+    pub fn update(path: &Path, change: impl FnOnce(&mut Self)) -> Result<()> {
         let before = Self::read(path)?;
         let mut seed = before.clone();
         change(&mut seed);
@@ -198,18 +197,21 @@ impl Seed {
     }
 
     /// Overwrites the region in a partition.
-    pub fn write(&self, path: &Path) -> Result<(), String> {
+    pub fn write(&self, path: &Path) -> Result<()> {
         let what = format!("write {}", path.display());
         let opened = File::options().read(true).write(true).create(true).truncate(false).open(path);
-        let file = opened.cannot(&what)?;
+        let file = opened.with_context(|| format!("cannot {what}"))?;
         self.writes(&region_at(&file, 0))?.into_iter().try_for_each(|(offset, bytes)| {
-            file.write_all_at(&bytes, offset).and_then(|()| file.sync_all()).cannot(&what)
+            file.write_all_at(&bytes, offset)
+                .and_then(|()| file.sync_all())
+                .with_context(|| format!("cannot {what}"))
         })
     }
 
     /// Copies an image into an empty file, with holes for its zeros, and with this seed in place of its own.
-    pub fn copy_into_image(&self, from: &File, to: &File) -> Result<(), String> {
-        let (region, length) = (self.encode()?, from.metadata().cannot("read the image")?.len());
+    pub fn copy_into_image(&self, from: &File, to: &File) -> Result<()> {
+        let (region, length) =
+            (self.encode()?, from.metadata().context("cannot read the image")?.len());
         let (mut piece, zeros) = (vec![0; PIECE + MAGIC.len()], vec![0; PIECE + MAGIC.len()]);
         let (mut offset, mut found) = (0, Vec::new());
         // A file system without holes reports all as data.
@@ -218,9 +220,9 @@ impl Seed {
             let size =
                 usize::try_from(length - data).map_or(piece.len(), |left| left.min(piece.len()));
             let piece = &mut piece[..size];
-            from.read_exact_at(piece, data).cannot("read the image")?;
+            from.read_exact_at(piece, data).context("cannot read the image")?;
             if *piece != zeros[..size] {
-                to.write_all_at(piece, data).cannot("write the image")?;
+                to.write_all_at(piece, data).context("cannot write the image")?;
                 let starts = memchr::memmem::find_iter(piece, MAGIC).filter(|at| *at < PIECE);
                 found.extend(starts.map(|at| data + at as u64));
             }
@@ -228,9 +230,13 @@ impl Seed {
         }
         found.retain(|at| Self::decode(&region_at(from, *at)).is_some());
         let [at] = found[..] else {
-            return Err("it is no image of Muster OS, is compressed or incomplete, or is a signed file for PXE, which takes no additions".to_owned());
+            bail!(
+                "it is no image of Muster OS, is compressed or incomplete, or is a signed file for PXE, which takes no additions"
+            );
         };
-        to.set_len(length).and_then(|()| to.write_all_at(&region, at)).cannot("write the image")
+        to.set_len(length)
+            .and_then(|()| to.write_all_at(&region, at))
+            .context("cannot write the image")
     }
 }
 

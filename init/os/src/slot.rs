@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_boot::{BootSlot, Digest};
 use muster_files::PRIVATE_MODE;
 use rustix::fs::{Advice, fadvise};
@@ -12,7 +13,7 @@ use crate::entries::{self, Esp};
 use crate::image::OsImage;
 use crate::paths::ESP;
 use crate::report::{DiskStep, DiskWork};
-use crate::run::{Attempted as _, run, write_file};
+use crate::run::{run, write_file};
 use crate::system_disk::SystemDisk;
 use crate::{encryption, secure_boot};
 
@@ -35,14 +36,14 @@ const fn other(slot: BootSlot) -> BootSlot {
 }
 
 /// Refuses an image that this disk has no room for. `sizes`: of its root, its hash tree and its UKI.
-pub fn check_room(system: &SystemDisk, sizes: [u64; 3]) -> Result<(), String> {
+pub fn check_room(system: &SystemDisk, sizes: [u64; 3]) -> Result<()> {
     let [root, verity] = system.slot(other(system.booted))?;
-    let esp = rustix::fs::statvfs(ESP).cannot("inspect the EFI system partition")?;
+    let esp = rustix::fs::statvfs(ESP).context("cannot inspect the EFI system partition")?;
     let free = (esp.f_bavail * esp.f_frsize).saturating_sub(ESP_RESERVE);
     let rooms = [("root", root.bytes), ("hash tree", verity.bytes), ("kernel", free)];
     match rooms.into_iter().zip(sizes).find(|((_, available), size)| size > available) {
         None => Ok(()),
-        Some(((what, available), size)) => Err(format!(
+        Some(((what, available), size)) => Err(anyhow!(
             "the image is too large: its {what} has {size} bytes, and this disk has room for {available}; build a smaller \
              one, or install the machine again"
         )),
@@ -50,7 +51,7 @@ pub fn check_room(system: &SystemDisk, sizes: [u64; 3]) -> Result<(), String> {
 }
 
 /// Refuses an image that the firmware would not start, or for which the TPM would not unlock the disk.
-pub fn check_trust(image: &OsImage, uki: &Path) -> Result<(), String> {
+pub fn check_trust(image: &OsImage, uki: &Path) -> Result<()> {
     secure_boot::check_uki(uki)?;
     if encryption::is_active() { encryption::check_policy(image) } else { Ok(()) }
 }
@@ -61,15 +62,15 @@ pub fn write(
     slot: BootSlot,
     image: &OsImage,
     files: &[ImageFile; 3],
-) -> Result<(), String> {
+) -> Result<()> {
     if slot != other(system.booted) {
-        return Err(format!("slot {slot} runs"));
+        bail!("slot {slot} runs");
     }
     let (esp, partitions) = (Esp(Path::new(ESP)), system.slot(slot)?);
     let [kernel, description] = esp.files_of(slot);
     let places = [Path::new(&partitions[0].path), Path::new(&partitions[1].path), &kernel];
     let is_whole = || places.iter().zip(files).all(|(place, file)| has(place, file));
-    if esp.image(slot).as_ref() == Ok(image) && is_whole() {
+    if esp.image(slot).is_ok_and(|held| held == *image) && is_whole() {
         return Ok(());
     }
     {
@@ -84,13 +85,10 @@ pub fn write(
     let text = format!("writes {} into slot {slot}", image.version);
     let _step = DiskStep::begin(&text, DiskWork::Write, &partitions[0].path, Some(files[0].size));
     for (place, file) in places.iter().zip(files) {
-        copy(&file.path, place).cannot(format!("write {}", place.display()))?;
+        copy(&file.path, place).with_context(|| format!("cannot write {}", place.display()))?;
     }
     if !is_whole() {
-        return Err(format!(
-            "{} does not keep what was written; replace the disk",
-            system.disk.path
-        ));
+        bail!("{} does not keep what was written; replace the disk", system.disk.path);
     }
     for (partition, uuid) in partitions.iter().zip(image.partition_uuids()) {
         let number = partition.number.to_string();
@@ -101,7 +99,7 @@ pub fn write(
     }
     write_file(
         description,
-        serde_json::to_vec(image).cannot("encode the description")?,
+        serde_json::to_vec(image).context("cannot encode the description")?,
         PRIVATE_MODE,
     )
 }

@@ -1,10 +1,11 @@
 //! The state of a machine: a code for programs, and a sentence for people.
 
+use anyhow::{Context as _, Result};
 use muster_files::PRIVATE_MODE;
 use serde::{Deserialize, Serialize};
 
 use crate::paths::STATUS;
-use crate::run::{Attempted as _, read_optional, write_file};
+use crate::run::{read_optional, write_file};
 
 /// The codes are in the output of `musterctl discover`, so they are only added to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,13 +52,19 @@ impl Status {
     }
 
     /// Returns the status of `musterd`; `None` until it has spoken.
-    pub fn of_daemon() -> Result<Option<Self>, String> {
-        let parse = |text: String| serde_json::from_str(&text).cannot(format!("read {STATUS}"));
+    pub fn of_daemon() -> Result<Option<Self>> {
+        let parse = |text: String| {
+            serde_json::from_str(&text).with_context(|| format!("cannot read {STATUS}"))
+        };
         read_optional(STATUS)?.map(parse).transpose()
     }
 
     /// Makes this the status of `musterd`.
-    pub fn publish(&self) -> Result<(), String> {
-        write_file(STATUS, serde_json::to_vec(self).cannot("encode the status")?, PRIVATE_MODE)
+    pub fn publish(&self) -> Result<()> {
+        write_file(
+            STATUS,
+            serde_json::to_vec(self).context("cannot encode the status")?,
+            PRIVATE_MODE,
+        )
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_boot::Digest;
 use muster_config::{
     ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, NodeConfig, removed_values,
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hardware::machine_ids;
 use crate::paths::{BUNDLED, CONFIG};
-use crate::run::{Attempted as _, read_optional, read_text, write_file};
+use crate::run::{read_optional, read_text, write_file};
 
 pub const NODE_FILE: &str = "node.yaml";
 /// The node's name, once it is chosen.
@@ -42,7 +43,7 @@ pub fn path(name: &str) -> PathBuf {
     Path::new(CONFIG).join(name)
 }
 
-pub fn write(name: &str, text: &str) -> Result<(), String> {
+pub fn write(name: &str, text: &str) -> Result<()> {
     write_file(path(name), text, PRIVATE_MODE)
 }
 
@@ -68,9 +69,9 @@ impl PlatformFacts {
         serde_json::from_str(&read_text(path(PLATFORM_FACTS))).unwrap_or_default()
     }
 
-    pub(crate) fn store(self) -> Result<(), String> {
+    pub(crate) fn store(self) -> Result<()> {
         let facts = self.replacing(Self::read(), is_member());
-        write(PLATFORM_FACTS, &serde_json::to_string(&facts).cannot("encode the metadata")?)
+        write(PLATFORM_FACTS, &serde_json::to_string(&facts).context("cannot encode the metadata")?)
     }
 
     /// A member keeps the network that it has joined with: nothing would revert another one that cuts it off.
@@ -79,9 +80,9 @@ impl PlatformFacts {
     }
 
     /// Returns the platform's network with each field of `own` in its place.
-    pub(crate) fn under(self, own: HostConfig, is_member: bool) -> Result<HostConfig, String> {
+    pub(crate) fn under(self, own: HostConfig, is_member: bool) -> Result<HostConfig> {
         match self.network_problem {
-            Some(why) if own.interfaces.is_none() && !is_member => Err(format!(
+            Some(why) if own.interfaces.is_none() && !is_member => Err(anyhow!(
                 "the platform's network is unusable: {why}; correct it, or set machine.network.interfaces"
             )),
             _ => Ok(self.network.with(own)),
@@ -110,23 +111,24 @@ impl MachineDefinition {
     }
 
     /// Returns `None` for a machine without `node.yaml`.
-    pub fn read() -> Result<Option<Self>, String> {
+    pub fn read() -> Result<Option<Self>> {
         let Some(node_file) = read_optional(path(NODE_FILE))? else { return Ok(None) };
-        let parse =
-            |text: String| serde_json::from_str(&text).cannot(format!("read {CLUSTER_SETTINGS}"));
+        let parse = |text: String| {
+            serde_json::from_str(&text).with_context(|| format!("cannot read {CLUSTER_SETTINGS}"))
+        };
         let cluster = read_optional(path(CLUSTER_SETTINGS))?.map(parse).transpose()?;
         Ok(Some(Self { node_file, cluster: cluster.unwrap_or_default() }))
     }
 
     /// Like [`Self::read`], for a machine that must have one.
-    pub fn stored() -> Result<Self, String> {
-        Self::read()?.ok_or_else(|| format!("the machine has no {NODE_FILE}"))
+    pub fn stored() -> Result<Self> {
+        Self::read()?.with_context(|| format!("the machine has no {NODE_FILE}"))
     }
 
-    pub fn store(&self) -> Result<(), String> {
+    pub fn store(&self) -> Result<()> {
         write(
             CLUSTER_SETTINGS,
-            &serde_json::to_string(&self.cluster).cannot("encode the settings")?,
+            &serde_json::to_string(&self.cluster).context("cannot encode the settings")?,
         )?;
         write(NODE_FILE, &self.node_file)
     }
@@ -137,7 +139,7 @@ impl MachineDefinition {
     }
 
     /// Parses `node.yaml` for this machine. A member needs no token.
-    pub fn document(&self) -> Result<ConfigDocument, String> {
+    pub fn document(&self) -> Result<ConfigDocument> {
         let check = |text: &str| text.trim().parse::<Token>().map(drop).map_err(|e| e.to_string());
         let parsed = ConfigDocument::parse(&self.node_file, &check).or_else(|error| {
             if is_member() || path(TOKEN_ID).exists() {
@@ -146,28 +148,29 @@ impl MachineDefinition {
                 Err(error)
             }
         });
-        Ok(parsed.map_err(|error| error.in_file(NODE_FILE))?.on_machine(&machine_ids()))
+        Ok(parsed.map_err(|error| anyhow!(error.in_file(NODE_FILE)))?.on_machine(&machine_ids()))
     }
 
     /// Returns the name that the machine has or is given; `None` if it is still to be chosen.
-    pub fn name(&self) -> Result<Option<NodeName>, String> {
+    pub fn name(&self) -> Result<Option<NodeName>> {
         let stored = read_optional(path(NAME))?.and_then(|name| name.trim().parse().ok());
         let given = self.document()?.hostname();
         Ok(if is_member() { stored.or(given) } else { given.or(stored) })
     }
 
     /// Returns the configuration under its name, or else under that of its hardware.
-    pub fn config(&self) -> Result<NodeConfig, String> {
+    pub fn config(&self) -> Result<NodeConfig> {
         let name = self.name()?.unwrap_or_else(|| hardware_name(&machine_ids()));
-        let config = self.document()?.effective(&name).map_err(|error| error.in_file(NODE_FILE))?;
+        let config =
+            self.document()?.effective(&name).map_err(|error| anyhow!(error.in_file(NODE_FILE)))?;
         check_for_os(&config)?;
         let own = config.host.clone().with(self.cluster.clone());
         Ok(NodeConfig { host: PlatformFacts::read().under(own, is_member())?, ..config })
     }
 
     /// Returns the paths of the settings, disks and interfaces that this machine loses with another `node.yaml`.
-    pub fn removals(&self, wanted: &Self) -> Result<Vec<String>, String> {
-        let read = |definition: &Self| -> Result<_, String> {
+    pub fn removals(&self, wanted: &Self) -> Result<Vec<String>> {
+        let read = |definition: &Self| -> Result<_> {
             let config = Self::new(definition.node_file.clone()).config()?;
             let written =
                 definition.document()?.machine_section(&definition.node_file, &config.name);
@@ -194,7 +197,7 @@ pub fn dropped_disk<'a>(
 }
 
 /// Refuses paths that Muster OS does not have, or that would run programs from outside of its image.
-pub fn check_for_os(config: &NodeConfig) -> Result<(), String> {
+pub fn check_for_os(config: &NodeConfig) -> Result<()> {
     let kubernetes = config.kubernetes.as_ref();
     let is_bundled =
         kubernetes.is_none_or(|one| one.binaries.as_os_str() == muster_config::BUNDLED);
@@ -209,30 +212,31 @@ pub fn check_for_os(config: &NodeConfig) -> Result<(), String> {
     ];
     match refused.iter().find(|(is_refused, _)| *is_refused) {
         Some((_, remedy)) => {
-            Err(format!("Muster OS has its own programs and directories; {remedy}"))
+            Err(anyhow!("Muster OS has its own programs and directories; {remedy}"))
         }
         None if config.install.recovery_keys.is_empty() => Ok(()),
-        None => config.host.disks.iter().flatten().try_for_each(|disk| {
-            check_beside_encryption(disk).map_err(|why| format!("machine.disks: {why}"))
-        }),
+        None => config
+            .host
+            .disks
+            .iter()
+            .flatten()
+            .try_for_each(|disk| check_beside_encryption(disk).context("machine.disks")),
     }
 }
 
 /// Refuses a further disk on which a thief could add programs for kubelet or containerd.
-pub(crate) fn check_beside_encryption(disk: &DataDisk) -> Result<(), String> {
+pub(crate) fn check_beside_encryption(disk: &DataDisk) -> Result<()> {
     if disk.partitions.iter().all(|one| one.mountpoint.starts_with("/var/mnt")) {
         return Ok(());
     }
     let device = disk.device.display();
-    Err(format!("{device} is not encrypted, so an encrypted node mounts it only below /var/mnt"))
+    Err(anyhow!("{device} is not encrypted, so an encrypted node mounts it only below /var/mnt"))
 }
 
 /// Refuses a configuration that needs more than the running image has.
-pub fn check_image(config: &NodeConfig) -> Result<(), String> {
+pub fn check_image(config: &NodeConfig) -> Result<()> {
     if config.kubernetes.is_some() && !Path::new(BUNDLED).join("kubelet").exists() {
-        return Err(
-            "this image has no Kubernetes; use another, or remove machine.kubernetes".to_owned()
-        );
+        bail!("this image has no Kubernetes; use another, or remove machine.kubernetes");
     }
     Ok(())
 }
@@ -250,7 +254,7 @@ pub fn token_id(config: &NodeConfig) -> String {
 }
 
 /// Records the id of a worker's token, before the token is deleted.
-pub fn keep_token_id(id: &TokenId) -> Result<(), String> {
+pub fn keep_token_id(id: &TokenId) -> Result<()> {
     if read_text(path(TOKEN_ID)) == id.as_str() { Ok(()) } else { write(TOKEN_ID, id.as_str()) }
 }
 
@@ -261,15 +265,12 @@ pub fn admins(config: &NodeConfig) -> Vec<OperatorKey> {
 }
 
 /// Refuses a file that would give a member another role or cluster.
-pub fn check_same_member(before: &NodeConfig, after: &NodeConfig) -> Result<(), String> {
+pub fn check_same_member(before: &NodeConfig, after: &NodeConfig) -> Result<()> {
     if before.role != after.role {
-        return Err(format!(
-            "the file makes it a {}; to change its role, use `musterctl reset`",
-            after.role
-        ));
+        bail!("the file makes it a {}; to change its role, use `musterctl reset`", after.role);
     }
     if before.cluster.name != after.cluster.name {
-        return Err(format!("the file is for the cluster {}", after.cluster.name));
+        bail!("the file is for the cluster {}", after.cluster.name);
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::{Context as _, Result, anyhow};
 use muster_boot::BootSlot;
 
 use crate::encryption::{self, NewConfig};
@@ -9,7 +10,7 @@ use crate::erasure::zero;
 use crate::hardware::{self, Disk, Partition};
 use crate::luks::{Binding, HEADER_BYTES, Volume};
 use crate::paths::{CONFIG, ESP, PARTITIONS, STATE};
-use crate::run::{Attempted as _, mount, mounted_type, read_optional, read_text, run, settle};
+use crate::run::{mount, mounted_type, read_optional, read_text, reason, run, settle};
 use crate::seed::{self, PRIVATE, Seed};
 use crate::{entries, ext4, space, stored};
 
@@ -33,8 +34,9 @@ pub fn booted_root_hash() -> String {
 }
 
 /// Returns the UUID of the partition that the firmware has booted from.
-pub(crate) fn booted_partition() -> Result<String, String> {
-    entries::read_loader_variable("LoaderDevicePartUUID").cannot("ask the boot loader for its disk")
+pub(crate) fn booted_partition() -> Result<String> {
+    entries::read_loader_variable("LoaderDevicePartUUID")
+        .context("cannot ask the boot loader for its disk")
 }
 
 #[derive(Debug, Clone)]
@@ -45,12 +47,12 @@ pub struct SystemDisk {
 
 impl SystemDisk {
     /// Finds it by the UUID that the boot loader reports: the names of devices change between boots.
-    pub fn find() -> Result<Self, String> {
+    pub fn find() -> Result<Self> {
         let uuid = booted_partition()?;
         let mut disks = hardware::disks();
         disks.retain(|disk| disk.partitions.iter().any(|partition| partition.uuid == uuid));
         let [disk] = <[Disk; 1]>::try_from(disks).map_err(|found| {
-            format!(
+            anyhow!(
                 "{} disks have the partition {uuid}, which was booted; keep exactly one",
                 found.len()
             )
@@ -62,13 +64,13 @@ impl SystemDisk {
         };
         let booted = [BootSlot::A, BootSlot::B].into_iter().find(is_booted);
         Ok(Self {
-            booted: booted.ok_or_else(|| format!("{} lacks the running image", disk.path))?,
+            booted: booted.with_context(|| format!("{} lacks the running image", disk.path))?,
             disk,
         })
     }
 
     /// Returns the root and the verity partition of a slot.
-    pub fn slot(&self, slot: BootSlot) -> Result<[&Partition; 2], String> {
+    pub fn slot(&self, slot: BootSlot) -> Result<[&Partition; 2]> {
         Ok([
             self.disk.partition(&format!("muster-root-{slot}"))?,
             self.disk.partition(&format!("muster-verity-{slot}"))?,
@@ -76,11 +78,11 @@ impl SystemDisk {
     }
 
     /// Returns the device of the configuration's partition.
-    pub fn config_partition(&self) -> Result<&str, String> {
+    pub fn config_partition(&self) -> Result<&str> {
         Ok(&self.disk.partition(CONFIG_PARTITION)?.path)
     }
 
-    fn seed_partition(&self) -> Result<&Path, String> {
+    fn seed_partition(&self) -> Result<&Path> {
         Ok(Path::new(&self.disk.partition(seed::PARTITION)?.path))
     }
 
@@ -89,7 +91,7 @@ impl SystemDisk {
         self.read_seed().unwrap_or_default()
     }
 
-    pub fn read_seed(&self) -> Result<Seed, String> {
+    pub fn read_seed(&self) -> Result<Seed> {
         let seed = Seed::read(self.seed_partition()?)?;
         if !encryption::is_active() {
             return Ok(seed);
@@ -98,7 +100,7 @@ impl SystemDisk {
     }
 
     /// Changes the seed. It is written only if it differs.
-    pub fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
+    pub fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<()> {
         let _lock = entries::lock()?;
         let (mut seed, partition) = (self.read_seed()?, self.seed_partition()?);
         change(&mut seed);
@@ -110,7 +112,7 @@ impl SystemDisk {
         Seed::update(partition, |stored| *stored = seed)
     }
 
-    pub fn mount_esp(&self) -> Result<(), String> {
+    pub fn mount_esp(&self) -> Result<()> {
         let device = &self.disk.partition(ESP_PARTITION)?.path;
         // It fails after a repair too. The mount tells the difference.
         run("fsck.fat", &["-a", device]).ok();
@@ -119,7 +121,7 @@ impl SystemDisk {
     }
 
     /// Adds the partitions that an image lacks, at its first boot.
-    pub fn complete(self) -> Result<Self, String> {
+    pub fn complete(self) -> Result<Self> {
         if self.disk.partition(STATE_PARTITION).is_ok() {
             return Ok(self);
         }
@@ -133,7 +135,7 @@ impl SystemDisk {
     }
 
     /// Grows the state's partition into a disk that has been enlarged. A LUKS volume takes its size when it is opened.
-    pub fn grow(&self) -> Result<Self, String> {
+    pub fn grow(&self) -> Result<Self> {
         let used: u64 = self.disk.partitions.iter().map(|partition| partition.bytes).sum();
         if self.disk.bytes < used + MIN_GROWTH {
             return Ok(self.clone());
@@ -146,7 +148,7 @@ impl SystemDisk {
     }
 
     /// `log` gets what a check has found.
-    pub fn mount_config(&self, log: impl Fn(&str)) -> Result<(), String> {
+    pub fn mount_config(&self, log: impl Fn(&str)) -> Result<()> {
         if self.seed().is_encrypting {
             self.undo_encryption()?;
         }
@@ -156,19 +158,19 @@ impl SystemDisk {
     }
 
     /// `log` gets what a check has found, and the failures that do not stop the mount.
-    pub fn mount_state(&self, log: impl Fn(&str)) -> Result<(), String> {
+    pub fn mount_state(&self, log: impl Fn(&str)) -> Result<()> {
         let device = encryption::open_state(&self.disk.partition(STATE_PARTITION)?.path)?;
         if self.check(&device, &log) {
-            ext4::grow(&device).unwrap_or_else(|why| log(&format!("cannot grow {STATE}: {why}")));
+            ext4::grow(&device).unwrap_or_else(|why| log(&format!("cannot grow {STATE}: {why:#}")));
             ext4::reserve(&device)
-                .unwrap_or_else(|why| log(&format!("cannot reserve space in {STATE}: {why}")));
+                .unwrap_or_else(|why| log(&format!("cannot reserve space in {STATE}: {why:#}")));
         }
         mount(&device, STATE, "ext4", space::MOUNT_OPTIONS)
     }
 
     /// Returns true if a file system is sound. One with faults may still mount.
     fn check(&self, device: &str, log: impl Fn(&str)) -> bool {
-        let checked = ext4::check(device, self.seed().must_check);
+        let checked = ext4::check(device, self.seed().must_check).map_err(|error| reason(&error));
         if let Ok(Some(text)) | Err(text) = &checked {
             log(text);
         }
@@ -177,7 +179,7 @@ impl SystemDisk {
 
     /// Encrypts the mounted configuration, with this `node.yaml`. The state follows when it is mounted next. A failure or a power cut leaves an
     /// empty configuration without encryption.
-    pub fn encrypt(&self, node_file: &str, recovery_keys: &[String]) -> Result<(), String> {
+    pub fn encrypt(&self, node_file: &str, recovery_keys: &[String]) -> Result<()> {
         let (_, private) = self.seed().split()?;
         let files = NewConfig::collect(&[(PRIVATE, &private), (stored::NODE_FILE, node_file)])?;
         let partition = self.disk.partition(CONFIG_PARTITION)?;
@@ -189,18 +191,18 @@ impl SystemDisk {
         });
         if let Err(why) = encrypted {
             encryption::close().and_then(|()| self.mount_config(|_| ()))?;
-            return Err(format!("the disk cannot be encrypted: {why}"));
+            return Err(why.context("the disk cannot be encrypted"));
         }
         self.update_seed(|seed| seed.is_encrypting = false)
     }
 
-    fn undo_encryption(&self) -> Result<(), String> {
+    fn undo_encryption(&self) -> Result<()> {
         self.empty(CONFIG_PARTITION)?;
         self.update_seed(|seed| seed.is_encrypting = false)
     }
 
     /// Erases the configuration and the state, which are not mounted. A power cut repeats it.
-    pub fn erase(&self) -> Result<(), String> {
+    pub fn erase(&self) -> Result<()> {
         encryption::close()?;
         self.update_seed(|seed| (seed.node_file, seed.must_erase) = (None, true))?;
         self.empty(CONFIG_PARTITION)?;
@@ -212,7 +214,7 @@ impl SystemDisk {
     }
 
     /// Gives a partition a new file system. Of an encrypted one, only the keys need to go.
-    fn empty(&self, name: &str) -> Result<(), String> {
+    fn empty(&self, name: &str) -> Result<()> {
         let partition = self.disk.partition(name)?;
         let is_encrypted = Volume(&partition.path).exists();
         zero(&partition.path, if is_encrypted { HEADER_BYTES } else { partition.bytes })?;
@@ -228,7 +230,7 @@ pub fn esp_problem() -> Option<(String, String)> {
 }
 
 /// Overwrites a disk, unless it has an encrypted node. Formatting would keep most of the keys of another system.
-pub(crate) fn erase_unless_encrypted(disk: &Disk) -> Result<(), String> {
+pub(crate) fn erase_unless_encrypted(disk: &Disk) -> Result<()> {
     let is_encrypted = |name| disk.partition(name).is_ok_and(|one| Volume(&one.path).exists());
     if [CONFIG_PARTITION, STATE_PARTITION].into_iter().all(is_encrypted) {
         return Ok(());
@@ -236,9 +238,9 @@ pub(crate) fn erase_unless_encrypted(disk: &Disk) -> Result<(), String> {
     zero(&disk.path, disk.bytes).map(|()| settle())
 }
 
-pub(crate) fn check_size(disk: &Disk) -> Result<(), String> {
+pub(crate) fn check_size(disk: &Disk) -> Result<()> {
     if disk.bytes >= MIN_BYTES {
         return Ok(());
     }
-    Err(format!("{} is too small; Muster OS needs {}", disk.summary(), hardware::size(MIN_BYTES)))
+    Err(anyhow!("{} is too small; Muster OS needs {}", disk.summary(), hardware::size(MIN_BYTES)))
 }

@@ -6,10 +6,12 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::sync::LazyLock;
 
+use anyhow::{Context as _, Result, anyhow};
 use ring::digest::{SHA256, digest};
 
 use crate::image::is_signed;
-use crate::run::{Attempted as _, read_text};
+use crate::run::copy;
+use crate::run::read_text;
 
 pub(crate) const DEVICE: &str = "/dev/tpmrm0";
 
@@ -52,27 +54,27 @@ pub(crate) fn has_foreign_input() -> bool {
 }
 
 /// systemd-pcrextend would do nothing without an EFI variable, which a thief can hide.
-fn enter_phase(name: &str) -> Result<(), String> {
+fn enter_phase(name: &str) -> Result<()> {
     let digests = [&ONE_SHA256[..], digest(&SHA256, name.as_bytes()).as_ref()].concat();
     call(&mut open()?, PCR_EXTEND, IMAGE_PCR, &digests).map(drop)
 }
 
 /// Enters the only phase for which deploy/os/media.sh signs a policy.
-pub(crate) fn begin_unsealing() -> Result<(), String> {
+pub(crate) fn begin_unsealing() -> Result<()> {
     enter_phase("enter-initrd")
 }
 
 /// After it, nobody can unseal until the next boot. It is needed without encryption too: a thief may boot the image
 /// from a disk of their own. Further calls repeat the result.
-pub fn end_unsealing() -> Result<(), String> {
-    static ENDED: LazyLock<Result<(), String>> = LazyLock::new(|| {
+pub fn end_unsealing() -> Result<()> {
+    static ENDED: LazyLock<Result<()>> = LazyLock::new(|| {
         if is_signed() && is_present() { enter_phase("leave-initrd") } else { Ok(()) }
     });
-    ENDED.clone()
+    ENDED.as_ref().copied().map_err(copy)
 }
 
-fn open() -> Result<File, String> {
-    File::options().read(true).write(true).open(DEVICE).cannot("open the TPM")
+fn open() -> Result<File> {
+    File::options().read(true).write(true).open(DEVICE).context("cannot open the TPM")
 }
 
 /// A key that only this TPM can sign with. It is derived anew each time.
@@ -85,7 +87,7 @@ pub struct MachineKey {
 }
 
 impl MachineKey {
-    pub fn load() -> Result<Self, String> {
+    pub fn load() -> Result<Self> {
         let mut tpm = open()?;
         let public = sized(&[&TEMPLATE[..], &sized(LABEL), &sized(&[])].concat());
         // No secret before the template; no outside data and no PCRs after it.
@@ -93,17 +95,17 @@ impl MachineKey {
         let reply = call(&mut tpm, CREATE_PRIMARY, ENDORSEMENT, &parameters)?;
         // The handle, two sizes, then the template with the point.
         let point = reply.get(4 + 4 + 2 + TEMPLATE.len()..).and_then(two_numbers);
-        let (handle, point) = reply.first_chunk().zip(point).ok_or("the TPM has sent no key")?;
+        let (handle, point) = reply.first_chunk().zip(point).context("the TPM has sent no key")?;
         Ok(Self { tpm, handle: *handle, public: [&[4], &point[..]].concat() })
     }
 
     /// Returns `r` and `s` of an ECDSA signature.
-    pub fn sign(&mut self, message: &[u8]) -> Result<Vec<u8>, String> {
+    pub fn sign(&mut self, message: &[u8]) -> Result<Vec<u8>> {
         let parameters = [&sized(digest(&SHA256, message).as_ref())[..], &SIGN_OPTIONS].concat();
         let reply = call(&mut self.tpm, SIGN, self.handle, &parameters)?;
         // A size and two algorithms come first.
         let signature = reply.get(4 + 2 + 2..).and_then(two_numbers);
-        signature.ok_or_else(|| "the TPM has sent no signature".to_owned())
+        signature.context("the TPM has sent no signature")
     }
 }
 
@@ -125,21 +127,19 @@ fn two_numbers(mut bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the reply without its header.
-fn call(
-    tpm: &mut File,
-    command: u32,
-    handle: [u8; 4],
-    parameters: &[u8],
-) -> Result<Vec<u8>, String> {
+fn call(tpm: &mut File, command: u32, handle: [u8; 4], parameters: &[u8]) -> Result<Vec<u8>> {
     let body = [&handle[..], &NO_PASSWORD, parameters].concat();
     let size = u32::try_from(HEADER + body.len()).expect("the parameters are short");
     let request = [&[0x80, 2][..], &size.to_be_bytes(), &command.to_be_bytes(), &body].concat();
     let mut reply = vec![0; 4096];
-    let size = tpm.write_all(&request).and_then(|()| tpm.read(&mut reply)).cannot("use the TPM")?;
+    let size = tpm
+        .write_all(&request)
+        .and_then(|()| tpm.read(&mut reply))
+        .context("cannot use the TPM")?;
     match reply[..size].split_first_chunk::<HEADER>() {
         Some(([.., 0, 0, 0, 0], rest)) => Ok(rest.to_vec()),
-        Some(([.., high, low], _)) => Err(format!("the TPM answers with 0x{high:x}{low:02x}")),
-        None => Err("the TPM does not answer".to_owned()),
+        Some(([.., high, low], _)) => Err(anyhow!("the TPM answers with 0x{high:x}{low:02x}")),
+        None => Err(anyhow!("the TPM does not answer")),
     }
 }
 

@@ -21,9 +21,9 @@ use muster_tests::secrets::if_exists;
 use muster_units::units::etcd::credentials::{CredentialPaths, chain_pem};
 use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use musterd::etcd::restore;
+use musterd::machine::identity;
 use musterd::machine::membership_file::NodeMembership;
 use musterd::machine::state_dir::StateDir;
-use musterd::startup::prepare;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -81,7 +81,7 @@ impl Observed {
     /// Starts the node on what a cut left in `dir`.
     fn check(&self, dir: &Path) -> Result<()> {
         let state = StateDir::open(&dir.join("var/state"))?;
-        let (identity, promises) = prepare::identity::open(&state, false)?;
+        let (identity, promises) = identity::open(&state, false)?;
         let id = identity.node_id().to_string();
         ensure!(
             self.id.as_ref().is_none_or(|observed| *observed == id),

@@ -16,8 +16,8 @@ use muster_types::ClusterId;
 use muster_units::units::etcd::credentials::{self, CredentialPaths};
 use muster_units::units::etcd::dir::EtcdDir;
 use musterd::etcd::{restore, saved_snapshots};
+use musterd::machine::identity;
 use musterd::machine::state_dir::StateDir;
-use musterd::startup::prepare;
 
 /// Number of epochs. Each of them writes everything again.
 const EPOCHS: u64 = 9;
@@ -26,7 +26,7 @@ fn main() -> Result<()> {
     let dir =
         std::env::args().nth(1).map(PathBuf::from).context("usage: power-cut-first-seconds DIR")?;
     let state = StateDir::open(&dir.join("var/state"))?;
-    let (identity, promises) = prepare::identity::open(&state, false)?;
+    let (identity, promises) = identity::open(&state, false)?;
     say(&format!("is {}", identity.node_id()))?;
     saved_snapshots::prune(&state.path().join("snapshots"), 1)?;
     // A node acts on the promises that it finds, so they count as made.

@@ -44,12 +44,21 @@ pub fn find(root: &Path) -> Result<Vec<ImportCycle>> {
     Ok(graph.cycles())
 }
 
-/// Returns the modules outside of the top-level module `target` that import from it, also through a re-export.
-pub fn importers(root: &Path, target: &str) -> Result<Vec<String>> {
-    let is_inside = |path: &ModulePath| path.first().is_some_and(|top| top == target);
-    let edges = Graph::new(Modules::read(root)?).edges;
-    let found = edges.iter().filter(|(from, to)| !is_inside(from) && to.keys().any(is_inside));
-    Ok(found.map(|(from, _)| name(from)).collect())
+/// Returns each import, also through a re-export, of a top-level module that is not listed before the importing one.
+/// A top-level module that is not listed is reported too.
+pub fn against_order(root: &Path, order: &[&str]) -> Result<Vec<String>> {
+    let graph = Graph::new(Modules::read(root)?);
+    let rank = |path: &ModulePath| {
+        order.iter().position(|listed| path.first().is_some_and(|top| top == listed))
+    };
+    let unlisted =
+        graph.modules.by_path.keys().filter(|path| path.len() == 1 && rank(path).is_none());
+    let mut found: Vec<_> = unlisted.map(|path| format!("{} is not listed", name(path))).collect();
+    for (from, imported) in graph.edges.iter().filter(|(from, _)| !from.is_empty()) {
+        let upward = imported.keys().filter(|to| rank(to) > rank(from));
+        found.extend(upward.map(|to| format!("{} imports {}", name(from), name(to))));
+    }
+    Ok(found)
 }
 
 /// Direct dependencies of each module, with the path that shows each.

@@ -10,6 +10,7 @@ use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
 use muster_os::admins;
 use muster_os::maintenance::proof::image_key;
 use muster_os::platform::{MetadataUrl, Platform};
+use muster_os::run::reason;
 use muster_os::seed::Seed;
 use muster_os::stored::{check_for_os, hardware_name};
 use muster_pki::operator::OperatorIdentity;
@@ -85,7 +86,7 @@ fn fill(image: &Path, file: &Path, seed: &Seed) -> Result<PendingUserFile, Comma
     }
     let from = File::open(image).map_err(|error| failed(error.to_string()))?;
     let pending = PendingUserFile::create(file)?;
-    seed.copy_into_image(&from, pending.as_file()).map_err(failed)?;
+    seed.copy_into_image(&from, pending.as_file()).map_err(|error| failed(reason(&error)))?;
     Ok(pending)
 }
 
@@ -102,7 +103,7 @@ pub(super) fn read_node_file(
     let name = document.hostname().unwrap_or_else(|| hardware_name(&[]));
     let config = document.effective(&name).map_err(invalid)?;
     config.check_blanks().map_err(invalid)?;
-    check_for_os(&config).map_err(OsError::Config)?;
+    check_for_os(&config).map_err(|error| OsError::Config(reason(&error)))?;
     Ok((text, document))
 }
 

@@ -11,6 +11,7 @@ use muster_os::maintenance::client::{CallerSecrets, MaintenanceSession, Provenan
 use muster_os::maintenance::messages::{MachineDescription, MaintenanceAction, Reply, Transfer};
 use muster_os::maintenance::proof::normalize_code;
 use muster_os::recovery::DiskSecret;
+use muster_os::run::reason;
 use muster_os::status::StateCode;
 use muster_pki::operator::OperatorIdentity;
 use muster_types::Role;
@@ -65,7 +66,8 @@ pub(super) fn describe(address: SocketAddr, timeout: Duration) -> io::Result<Mac
 pub(super) fn open_envelope(envelope: &str, key_file: &Path) -> Result<DiskSecret, CommandFailure> {
     let keys = files::read(key_file, MAX_KEY_FILE)?;
     let secret = DiskSecret::unwrap_with(envelope, &keys);
-    Ok(secret.map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why })?)
+    Ok(secret
+        .map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why: reason(&why) })?)
 }
 
 /// Returns true if the machine at this address answers in maintenance mode, and is no ready member. One with a full disk is both.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_os::image::{FILES as OS_FILES, OsImage};
+use muster_os::run::reason;
 use muster_release::{
     Architecture, CHUNK, ChunkHasher, IMAGES, RUNTIME, ReleaseComponent, ReleaseManifest,
     SignedManifest, VERSIONED_PROGRAMS, Version, write_archive,
@@ -72,8 +73,10 @@ impl Build {
         let paths: Vec<_> = paths.collect();
         let os = OS_FILES.map(|name| directory.join(name));
         let image = os.iter().all(|path| path.is_file()).then(|| OsImage::read(&os[0])).transpose();
-        let image =
-            image.map_err(|why| ReleaseError::UnknownVersion { path: os[0].clone(), why })?;
+        let image = image.map_err(|why| ReleaseError::UnknownVersion {
+            path: os[0].clone(),
+            why: reason(&why),
+        })?;
         if !paths[0].is_file() && image.is_none() {
             return Err(ReleaseError::NoMusterd(directory.clone()).into());
         }

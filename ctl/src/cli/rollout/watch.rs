@@ -90,11 +90,10 @@ pub(super) async fn follow(
             }
             reply => reply?,
         };
-        let reply = reply;
         let ListRolloutsReply { rollouts, switched_off, .. } = &reply;
         failing_since = None;
         first = first.or_else(|| rollouts.last().cloned());
-        let last = first.as_ref().and_then(|first| find(&rollouts, first)).cloned();
+        let last = first.as_ref().and_then(|first| find(rollouts, first)).cloned();
         // Without `started`, it may be the automatic restart of a kubelet. That is not listed after its end.
         if let (None, Some(started)) = (&last, &started) {
             return Err(RolloutError::Unlisted { id: started.id }.into());

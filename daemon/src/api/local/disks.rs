@@ -5,6 +5,7 @@ use std::path::Path;
 use muster_messages::operator as wire;
 use muster_os::disk_wipe::wipe_disk;
 use muster_os::paths::is_muster_os;
+use muster_os::run::reason;
 use tonic::Status;
 
 use super::NodeCalls;
@@ -24,7 +25,8 @@ impl NodeCalls {
             let confirmed = Some(request.fingerprint.as_str()).filter(|text| !text.is_empty());
             wipe_disk(&request.disk, confirmed)
         };
-        let wipe = blocking(wipe).await?.map_err(Status::failed_precondition)?;
+        let wipe =
+            blocking(wipe).await?.map_err(|error| Status::failed_precondition(reason(&error)))?;
         Ok(wire::WipeDiskReply {
             disk: wipe.disk,
             content: wipe.content,

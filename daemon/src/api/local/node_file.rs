@@ -1,11 +1,12 @@
 //! Replaces `node.yaml` on Muster OS, where nobody can edit it. The settings controller applies and stores the file.
 
+use anyhow::{Result, anyhow};
 use muster_config::{ConfigDocument, HostConfig, InstallConfig, NodeConfig, for_workers};
 use muster_files::PRIVATE_MODE;
 use muster_messages::operator as wire;
 use muster_os::encryption;
 use muster_os::paths::is_muster_os;
-use muster_os::run::{remove_file, write_file};
+use muster_os::run::{reason, remove_file, write_file};
 use muster_os::stored::{self, MachineDefinition};
 use muster_pki::Zeroizing;
 use muster_pki::token::Token;
@@ -26,11 +27,13 @@ impl NodeCalls {
                 "it does not run Muster OS; edit its /etc/muster/node.yaml",
             ));
         }
-        blocking(move || replace(request)).await?.map_err(Status::failed_precondition)
+        blocking(move || replace(request))
+            .await?
+            .map_err(|error| Status::failed_precondition(reason(&error)))
     }
 }
 
-fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFileReply, String> {
+fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFileReply> {
     // First: it goes only after the file is stored.
     let pending = std::fs::read_to_string(pending_node_file());
     let mut stored = MachineDefinition::stored()?;
@@ -38,7 +41,7 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
     let own = stored.config()?;
     if own.role == Role::Worker {
         ConfigDocument::parse_without_token(&wanted.node_file)
-            .map_err(|error| error.in_file(stored::NODE_FILE))?;
+            .map_err(|error| anyhow!(error.in_file(stored::NODE_FILE)))?;
         // Both, so that they differ only in what a worker uses.
         for definition in [&mut stored, &mut wanted] {
             definition.node_file = for_this_worker(&definition.node_file, &own).to_string();
@@ -47,10 +50,10 @@ fn replace(request: wire::ReplaceNodeFileRequest) -> Result<wire::ReplaceNodeFil
     let is_pending = pending.is_ok_and(|text| text == wanted.node_file);
     let (before, after) = (stored.config()?, wanted.config()?);
     check_change(&before, &after)?;
-    muster_os::host::network_problem(&after.host).map_or(Ok(()), Err)?;
+    muster_os::host::network_problem(&after.host).map_or(Ok(()), |why| Err(anyhow!(why)))?;
     let is_stored = wanted == stored;
     if !is_stored {
-        after.check_blanks().map_err(|error| error.in_file(stored::NODE_FILE))?;
+        after.check_blanks().map_err(|error| anyhow!(error.in_file(stored::NODE_FILE)))?;
     }
     if !request.dry_run && !is_stored {
         remove_file(stored::path(stored::REVERTED))?;
@@ -83,7 +86,7 @@ fn for_this_worker(text: &str, own: &NodeConfig) -> Zeroizing<String> {
 }
 
 /// Refuses what would keep a member from starting.
-fn check_change(before: &NodeConfig, after: &NodeConfig) -> Result<(), String> {
+fn check_change(before: &NodeConfig, after: &NodeConfig) -> Result<()> {
     stored::check_same_member(before, after)?;
     encryption::check(&after.install.recovery_keys)?;
     stored::check_image(after)

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use anyhow::{Context as _, Result, anyhow};
 use muster_boot::{BootPhase, EarlierRelease};
 use muster_kubernetes::spec::NodeSpec;
 use muster_os::entries::Esp;
@@ -17,15 +18,15 @@ use crate::disruption::kubernetes;
 use crate::disruption::left_releases::LeftReleases;
 
 impl NodeUpgrader {
-    async fn rollback_target(&self, left: &LeftReleases) -> Result<Option<EarlierRelease>, String> {
+    async fn rollback_target(&self, left: &LeftReleases) -> Result<Option<EarlierRelease>> {
         // Without slots it has never switched.
         let Ok(slots) = self.slots() else { return Ok(None) };
         let left = left.clone();
-        spawn_blocking(move || left.target(&slots)).await.map_err(|error| error.to_string())?
+        spawn_blocking(move || left.target(&slots)).await?
     }
 
     /// Returns the release to return to, if it is in no slot.
-    async fn evicted_target(&self, left: &LeftReleases) -> Result<Option<Digest>, String> {
+    async fn evicted_target(&self, left: &LeftReleases) -> Result<Option<Digest>> {
         Ok(match self.rollback_target(left).await? {
             Some(EarlierRelease::Evicted(release)) => Some(release),
             Some(EarlierRelease::InSlot(..)) | None => None,
@@ -37,12 +38,12 @@ impl NodeUpgrader {
         &self,
         left: &LeftReleases,
         level: Option<FeatureLevel>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let check_level = |version: String, supported| {
             if level.is_none_or(|level| level <= supported) {
                 return Ok(());
             }
-            Err(format!("release {version} cannot read its data since `musterctl upgrade finish`"))
+            Err(anyhow!("release {version} cannot read its data since `musterctl upgrade finish`"))
         };
         match self.rollback_target(left).await? {
             None => Ok(()),
@@ -55,13 +56,9 @@ impl NodeUpgrader {
                 self.check_etcd(self.slots()?.program(slot, ETCD).as_deref()).await
             }
             Some(EarlierRelease::Evicted(release)) => {
-                let stored = self.releases.store().get(&release).ok_or_else(|| {
-                    format!(
-                        "it no longer has the release before (digest {}); find its version with `musterctl \
+                let stored = self.releases.store().get(&release).with_context(|| format!("it no longer has the release before (digest {}); find its version with `musterctl \
                          rollout list`, and add it with `musterctl release import FILE`",
-                        release.short()
-                    )
-                })?;
+                        release.short()))?;
                 check_level(stored.manifest().version.to_string(), stored.manifest().feature_level)
             }
         }
@@ -72,7 +69,7 @@ impl NodeUpgrader {
         &self,
         left: &LeftReleases,
         node: Option<(Role, &NodeSpec)>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         match (self.evicted_target(left).await?, node) {
             (Some(release), _) => self.check_upgrade(release, node).await,
             (None, Some(node)) => kubernetes::check_rollback(&self.paths, left.clone(), node).await,
@@ -81,7 +78,7 @@ impl NodeUpgrader {
     }
 
     /// Puts the release to return to into a slot, unless it is in one. During a trial no slot is idle.
-    pub(crate) async fn reinstall(&self, left: &LeftReleases) -> Result<(), String> {
+    pub(crate) async fn reinstall(&self, left: &LeftReleases) -> Result<()> {
         let is_idle = self.status().await.is_some_and(|status| status.phase == BootPhase::Good);
         match self.evicted_target(left).await?.filter(|_| is_idle) {
             Some(release) => self.copy_release(release, None).await,

@@ -90,8 +90,8 @@ fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() 
 async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
     let (releases, restart) = (NodeReleases::new(Path::new("unused")), watch::Sender::new(false));
     let upgrades = NodeUpgrader::new(Arc::default(), releases, restart);
-    assert_eq!(upgrades.copy(order(true, false)).now_or_never(), None);
-    assert_eq!(upgrades.check_upgrade(release(2).digest, None).now_or_never(), None);
+    assert!(upgrades.copy(order(true, false)).now_or_never().is_none());
+    assert!(upgrades.check_upgrade(release(2).digest, None).now_or_never().is_none());
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn the_second_start_is_ordered_together_with_its_record() {
     let upgrader = NodeUpgrader::new(Arc::new(paths), NodeReleases::new(root.path()), restart);
     let slots = test_slots::open(root.path(), BootSlot::A);
     let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
-    assert_eq!((action, *is_ordered.borrow()), (Ok(Action::StartAgain), true));
+    assert_eq!((action.unwrap(), *is_ordered.borrow()), (Action::StartAgain, true));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_config::DataDisk;
 
 use super::identity::{is_for, is_unmarked};
@@ -21,7 +22,7 @@ pub(super) struct DiskFacts<'a> {
     pub(super) records: &'a MountRecords,
     /// Follows the links of a device's name.
     pub(super) resolve: fn(&Path) -> PathBuf,
-    pub(super) is_blank: fn(&Disk) -> Result<bool, String>,
+    pub(super) is_blank: fn(&Disk) -> Result<bool>,
     /// The directory on which ext4 has last seen itself.
     pub(super) last_mount: fn(&Partition) -> Option<PathBuf>,
 }
@@ -43,16 +44,12 @@ impl<'a> MountSource<'a> {
 
 impl<'a> DiskFacts<'a> {
     /// Returns a source for each partition of `wanted`, in its order.
-    pub(super) fn plan(&self, wanted: &DataDisk) -> Result<Vec<MountSource<'a>>, String> {
+    pub(super) fn plan(&self, wanted: &DataDisk) -> Result<Vec<MountSource<'a>>> {
         let found = wanted.partitions.iter().map(|one| self.find(wanted, &one.mountpoint));
         let found = found.collect::<Result<Vec<_>, _>>()?;
         let known = found.iter().flatten().next().map(|source| source.disk());
-        let disk = known.or_else(|| self.named(wanted)).ok_or_else(|| {
-            format!(
-                "the machine has no disk {}; attach it, or correct machine.disks. `musterctl disks` lists the disks",
-                wanted.device.display()
-            )
-        })?;
+        let disk = known.or_else(|| self.named(wanted)).with_context(|| format!("the machine has no disk {}; attach it, or correct machine.disks. `musterctl disks` lists the disks",
+                wanted.device.display()))?;
         let source = |(index, found): (usize, Option<_>)| {
             let inherited =
                 || Some(MountSource::Existing(disk, self.inherit(wanted, index, disk)?));
@@ -86,7 +83,7 @@ impl<'a> DiskFacts<'a> {
     }
 
     /// Finds the partition that says it is this mount point's, on whichever disk.
-    fn find(&self, wanted: &DataDisk, point: &Path) -> Result<Option<MountSource<'a>>, String> {
+    fn find(&self, wanted: &DataDisk, point: &Path) -> Result<Option<MountSource<'a>>> {
         let (record, named) = (self.record(wanted, point), self.named(wanted));
         let (uuid, is_by_id) =
             (record.and_then(|record| record.uuid.as_ref()), is_id_path(&wanted.device));
@@ -103,10 +100,10 @@ impl<'a> DiskFacts<'a> {
             found.retain(|(disk, _)| named == Some(disk));
         }
         match found[..] {
-            [] if uuid.is_some() => Err(self.missing(wanted, point)),
+            [] if uuid.is_some() => Err(anyhow!(self.missing(wanted, point))),
             [] => Ok(None),
             [(disk, partition)] => Ok(Some(MountSource::Existing(disk, partition))),
-            [(first, _), (second, _), ..] => Err(format!(
+            [(first, _), (second, _), ..] => Err(anyhow!(
                 "both {} and {} have data of {}; in machine.disks, name the right disk by its path below /dev/disk/by-id",
                 first.summary(),
                 second.summary(),
@@ -116,7 +113,7 @@ impl<'a> DiskFacts<'a> {
     }
 
     fn missing(&self, wanted: &DataDisk, point: &Path) -> String {
-        let spare = self.named(wanted).filter(|disk| (self.is_blank)(disk) == Ok(true));
+        let spare = self.named(wanted).filter(|disk| (self.is_blank)(disk).unwrap_or(false));
         let remedy = spare.map_or_else(
             || "name its replacement in machine.disks by a path below /dev/disk/by-id".to_owned(),
             |disk| format!("start with the empty {}: {}", disk.summary(), disk.wipe_command()),
@@ -146,44 +143,35 @@ impl<'a> DiskFacts<'a> {
     }
 
     /// Refuses new partitions on a disk that is not meant for them.
-    fn check_new(
-        &self,
-        wanted: &DataDisk,
-        sources: &[MountSource<'_>],
-        disk: &Disk,
-    ) -> Result<(), String> {
+    fn check_new(&self, wanted: &DataDisk, sources: &[MountSource<'_>], disk: &Disk) -> Result<()> {
         let new = wanted.partitions.iter().zip(sources);
         let new: Vec<_> = new.filter(|(_, source)| matches!(source, MountSource::New(_))).collect();
         let Some(point) = new.first().map(|(one, _)| &one.mountpoint) else { return Ok(()) };
         let (summary, shown) = (disk.summary(), point.display());
         if new.len() == sources.len() {
             if self.record(wanted, point).is_some() {
-                return Err(self.missing(wanted, point));
+                return Err(anyhow!(self.missing(wanted, point)));
             }
             if !(self.is_blank)(disk)? {
-                return Err(format!(
+                bail!(
                     "{summary} has data, and none of {shown}; name another disk, or erase this one: {}",
                     disk.wipe_command()
-                ));
+                );
             }
             if let Some(stray) = self.stray().filter(|_| !is_id_path(&wanted.device)) {
-                return Err(format!(
+                bail!(
                     "{summary} is empty, and {} has data that may be that of {shown}; in machine.disks, name the \
                      right disk by its path below /dev/disk/by-id",
                     stray.summary()
-                ));
+                );
             }
         } else if !disk.partitions.iter().all(Partition::is_for_data) {
-            return Err(format!(
-                "{summary} has data of another system; put {shown} on another disk"
-            ));
+            bail!("{summary} has data of another system; put {shown} on another disk");
         }
         let sizes = new.iter().map(|(one, _)| one.size.unwrap_or(MIN_PARTITION));
         let taken = disk.partitions.iter().map(|one| one.bytes);
         if sizes.chain(taken).fold(TABLE, u64::saturating_add) > disk.bytes {
-            return Err(format!(
-                "{summary} has no room for {shown}; give it a smaller size, or another disk"
-            ));
+            bail!("{summary} has no room for {shown}; give it a smaller size, or another disk");
         }
         Ok(())
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use anyhow::{Context as _, Result};
 use muster_config::DataDisk;
 use serde::{Deserialize, Serialize};
 
 use crate::hardware::is_id_path;
-use crate::run::Attempted as _;
 use crate::stored;
 
 /// File on the configuration partition.
@@ -26,11 +26,11 @@ pub(super) struct MountRecord {
 /// By mount point.
 pub(super) type MountRecords = BTreeMap<PathBuf, MountRecord>;
 
-pub(super) fn read(configured: &[DataDisk]) -> Result<MountRecords, String> {
+pub(super) fn read(configured: &[DataDisk]) -> Result<MountRecords> {
     match std::fs::read(stored::path(FILE)) {
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| assumed(configured))),
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).cannot("read which disks this machine has had")
+            Err(error).context("cannot read which disks this machine has had")
         }
         // It has run an earlier release until now.
         Err(_) if stored::is_member() => Ok(assumed(configured)),
@@ -38,8 +38,8 @@ pub(super) fn read(configured: &[DataDisk]) -> Result<MountRecords, String> {
     }
 }
 
-pub(super) fn write(records: &MountRecords) -> Result<(), String> {
-    stored::write(FILE, &serde_json::to_string(records).cannot("encode the disks")?)
+pub(super) fn write(records: &MountRecords) -> Result<()> {
+    stored::write(FILE, &serde_json::to_string(records).context("cannot encode the disks")?)
 }
 
 /// Returns records for each disk whose name may have passed to a spare.

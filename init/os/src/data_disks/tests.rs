@@ -78,7 +78,7 @@ fn planned(texts: [&str; 3]) -> String {
         };
         let all = facts.configured.iter().flat_map(|wanted| match facts.plan(wanted) {
             Ok(sources) => sources.into_iter().map(shown).collect(),
-            Err(why) => vec![why],
+            Err(why) => vec![format!("{why:#}")],
         });
         all.collect::<Vec<_>>().join(" ")
     })

@@ -5,7 +5,9 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::run::{Attempted as _, mount, names_in, read_text, run, settle};
+use anyhow::{Context as _, Result, anyhow, bail};
+
+use crate::run::{mount, names_in, read_text, reason, run, settle};
 
 /// Has a file `NAME.raw` for each extension of the image.
 pub(super) const IMAGES: &str = "/usr/lib/muster-os/extensions";
@@ -33,7 +35,7 @@ pub(super) fn activate(names: &[&str]) -> BTreeMap<String, String> {
     if !merged.is_empty()
         && let Err(why) = repeat_early_boot()
     {
-        failed.extend(merged.into_iter().map(|name| (name, why.clone())));
+        failed.extend(merged.into_iter().map(|name| (name, reason(&why))));
     }
     failed
 }
@@ -41,7 +43,7 @@ pub(super) fn activate(names: &[&str]) -> BTreeMap<String, String> {
 /// One bad image fails a whole merge, so each is then tried alone. A merge replaces the one before.
 fn merge_what_works(
     names: &BTreeSet<&str>,
-    mut merge: impl FnMut(&BTreeSet<&str>) -> Result<(), String>,
+    mut merge: impl FnMut(&BTreeSet<&str>) -> Result<()>,
 ) -> BTreeMap<String, String> {
     let mut failed = BTreeMap::new();
     if merge(names).is_ok() {
@@ -51,22 +53,22 @@ fn merge_what_works(
     for &name in names {
         match merge(&[name].into()) {
             Ok(()) => _ = good.insert(name),
-            Err(why) => _ = failed.insert(name.to_owned(), why),
+            Err(why) => _ = failed.insert(name.to_owned(), reason(&why)),
         }
     }
     if let Err(why) = merge(&good) {
         merge(&BTreeSet::new()).ok(); // the reason is known
-        failed.extend(good.into_iter().map(|name| (name.to_owned(), why.clone())));
+        failed.extend(good.into_iter().map(|name| (name.to_owned(), reason(&why))));
     }
     failed
 }
 
-fn merge(names: &BTreeSet<&str>) -> Result<(), String> {
+fn merge(names: &BTreeSet<&str>) -> Result<()> {
     fs::remove_dir_all(LINKS).ok(); // those of the merge before
-    fs::create_dir_all(LINKS).cannot(format!("create {LINKS}"))?;
+    fs::create_dir_all(LINKS).with_context(|| format!("cannot create {LINKS}"))?;
     for file in names.iter().map(|name| format!("{name}.raw")) {
         symlink(Path::new(IMAGES).join(&file), Path::new(LINKS).join(&file))
-            .cannot(format!("link {file}"))?;
+            .with_context(|| format!("cannot link {file}"))?;
     }
     let is_covered = fs::symlink_metadata(ON_STATE).is_ok();
     if is_covered {
@@ -78,17 +80,17 @@ fn merge(names: &BTreeSet<&str>) -> Result<(), String> {
     }
     let remedy = "make it again with deploy/os/extension.sh";
     merged.map_err(|why| {
-        format!("is damaged, or not signed with the image's key; {remedy} ({why})")
+        anyhow!("is damaged, or not signed with the image's key; {remedy} ({why:#})")
     })?;
     // Such an image is left out without an error.
     if active().len() < names.len() {
-        return Err(format!("was made for another system; {remedy}"));
+        bail!("was made for another system; {remedy}");
     }
     Ok(())
 }
 
 /// Repeats the steps of the boot that have not seen the new files.
-fn repeat_early_boot() -> Result<(), String> {
+fn repeat_early_boot() -> Result<()> {
     run("systemctl", &["daemon-reload"])?;
     run("udevadm", &["control", "--reload"])?;
     // The journal has a module or a parameter that fails. It says nothing about the other extensions.
@@ -113,7 +115,7 @@ mod tests {
         let (mut merged, mut count) = (String::new(), 0);
         let failed = merge_what_works(&names.split_whitespace().collect(), |names| {
             count += 1;
-            works(names).then(|| merged = names.iter().copied().collect()).ok_or_else(String::new)
+            works(names).then(|| merged = names.iter().copied().collect()).context("it fails")
         });
         (merged, failed.into_keys().collect(), count)
     }

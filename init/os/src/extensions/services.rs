@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::run::{read_text, run};
+use crate::run::{read_text, reason, run};
 
 const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,Job";
 
@@ -30,7 +30,7 @@ pub(super) fn start(extensions: &[String]) -> BTreeMap<String, String> {
             // This mode cancels no job of the machine.
             let started =
                 run("systemctl", &["start", "--no-block", "--job-mode=fail", "--", &unit]);
-            failed.extend(started.err().map(|why| (name.clone(), why)));
+            failed.extend(started.err().map(|why| (name.clone(), reason(&why))));
         }
     }
     failed
@@ -49,7 +49,7 @@ pub(super) fn problems(extensions: &[String]) -> BTreeMap<String, String> {
     let arguments: Vec<_> = ["show", PROPERTIES, "--"].into_iter().chain(names).collect();
     match run("systemctl", &arguments) {
         Ok(shown) => faults(&units, &shown),
-        Err(why) => units.iter().map(|(name, _)| ((*name).to_owned(), why.clone())).collect(),
+        Err(why) => units.iter().map(|(name, _)| ((*name).to_owned(), reason(&why))).collect(),
     }
 }
 

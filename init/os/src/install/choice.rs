@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use anyhow::{Result, anyhow, bail};
 use muster_config::InstallConfig;
 
 use crate::hardware::{Disk, Partition, is_id_path};
@@ -82,8 +83,8 @@ fn list(disks: &[&Disk]) -> String {
 pub(super) fn choose<'a>(
     disks: &'a [Disk],
     request: &DiskRequest<'_>,
-    is_blank: impl Fn(&Disk) -> Result<bool, String>,
-) -> Result<&'a Disk, String> {
+    is_blank: impl Fn(&Disk) -> Result<bool>,
+) -> Result<&'a Disk> {
     let naming = naming(request.install);
     let usable =
         disks.iter().filter(|disk| !is_medium(disk) && !request.for_data.contains(&disk.path));
@@ -95,34 +96,34 @@ pub(super) fn choose<'a>(
     check_size(disk)?;
     let (summary, is_unconfirmed) = (disk.summary(), !request.is_attended && naming != Naming::Id);
     if is_data_disk(disk) && !(request.is_attended && naming == Naming::Id) {
-        return Err(format!(
+        bail!(
             "{summary} has data of machine.disks, so the system disk may be missing; attach that disk, or erase \
              this one: {}",
             disk.maintenance_wipe_command()
-        ));
+        );
     }
     if !request.install.wipe && !is_blank(disk)? {
-        return Err(format!("{summary} has data; to overwrite it, set machine.install.wipe: true"));
+        bail!("{summary} has data; to overwrite it, set machine.install.wipe: true");
     }
     if is_unconfirmed && is_storage(disk) {
-        return Err(format!(
+        bail!(
             "{summary} has data and no operating system, so the system disk may be missing; {CONFIRM}"
-        ));
+        );
     }
     // The old node would keep its keys, and the firmware would start either.
     if let Some(other) = disks.iter().find(|other| *other != disk && is_installed(other)) {
-        return Err(format!(
+        bail!(
             "{} has a node already; select that disk, with machine.install.wipe: true, or erase it first: {}",
             other.summary(),
             other.maintenance_wipe_command()
-        ));
+        );
     }
     let is_by_chance = is_unconfirmed && naming != Naming::Description && !is_installed(disk);
     if let Some(data) = disks.iter().find(|disk| is_data_disk(disk)).filter(|_| is_by_chance) {
-        return Err(format!(
+        bail!(
             "{} has data of a node whose system disk is missing, and {summary} may be a spare; {CONFIRM}",
             data.summary()
-        ));
+        );
     }
     Ok(disk)
 }
@@ -130,26 +131,27 @@ pub(super) fn choose<'a>(
 /// Unasked, only the one disk that is empty and large enough is taken, whatever `wipe` says.
 fn only_empty<'a>(
     usable: &[&'a Disk],
-    is_blank: impl Fn(&Disk) -> Result<bool, String>,
-) -> Result<&'a Disk, String> {
+    is_blank: impl Fn(&Disk) -> Result<bool>,
+) -> Result<&'a Disk> {
     let (mut empty, mut used) = (Vec::new(), Vec::new());
     for disk in usable.iter().copied().filter(|disk| check_size(disk).is_ok()) {
         // One that cannot be read may be the intended one.
-        let is_empty = is_blank(disk).map_err(|why| format!("{why}; set machine.install.disk"))?;
+        let is_empty =
+            is_blank(disk).map_err(|why| anyhow!("{why:#}; set machine.install.disk"))?;
         if is_empty { &mut empty } else { &mut used }.push(disk);
     }
     match (&empty[..], usable.first()) {
         ([disk], _) => Ok(disk),
-        ([_, _, ..], _) => Err(format!(
+        ([_, _, ..], _) => Err(anyhow!(
             "several disks are empty; set machine.install.diskSelector.serial to that of one of: {}",
             list(&empty)
         )),
-        ([], None) => Err("the machine has no disk to install on; attach one".to_owned()),
+        ([], None) => Err(anyhow!("the machine has no disk to install on; attach one")),
         ([], Some(small)) if used.is_empty() => check_size(small).map(|()| *small),
         ([], _) => {
             let all: Vec<_> =
                 used.iter().map(|disk| format!("{} has data", disk.summary())).collect();
-            Err(format!(
+            Err(anyhow!(
                 "no disk is empty: {}; to overwrite one, set machine.install.diskSelector.serial and \
                  machine.install.wipe: true, and send the file with `musterctl apply-config`",
                 all.join(", ")
@@ -162,7 +164,7 @@ fn selected<'a>(
     disks: &[Disk],
     usable: &[&'a Disk],
     DiskRequest { install, device, .. }: &DiskRequest<'_>,
-) -> Result<&'a Disk, String> {
+) -> Result<&'a Disk> {
     // As in Talos, the selector comes first.
     let is_selected = |disk: &Disk| match device {
         Some(device) if install.selector.is_empty() => Path::new(&disk.path) == *device,
@@ -177,13 +179,13 @@ fn selected<'a>(
         ([], Some(disk)) if is_medium(disk) => "a boot medium".to_owned(),
         ([], Some(disk)) => format!("{}, which is for machine.disks", disk.summary()),
         _ => {
-            return Err(format!(
+            bail!(
                 "machine.install.diskSelector is ambiguous; add the serial of one of: {}",
                 list(&selected)
-            ));
+            );
         }
     };
-    Err(format!("machine.install selects {what}; choose among: {}", list(usable)))
+    Err(anyhow!("machine.install selects {what}; choose among: {}", list(usable)))
 }
 
 #[cfg(test)]
@@ -238,10 +240,12 @@ mod tests {
             is_attended: word("attended").is_some(),
         };
         let is_blank = |disk: &Disk| match disk.serial.as_str() {
-            "broken" => Err("cannot read /dev/broken".to_owned()),
+            "broken" => Err(anyhow!("cannot read /dev/broken")),
             name => Ok(name.starts_with("empty") || name == "small"),
         };
-        choose(&disks, &request, is_blank).map(|disk| disk.serial.clone())
+        choose(&disks, &request, is_blank)
+            .map(|disk| disk.serial.clone())
+            .map_err(|error| format!("{error:#}"))
     }
 
     #[test]

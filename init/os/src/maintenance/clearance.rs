@@ -6,11 +6,12 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use muster_files::PRIVATE_MODE;
 use serde::{Deserialize, Serialize};
 
 use super::access::Caller;
-use crate::run::{Attempted as _, names_in, read_text, remove_file, write_file};
+use crate::run::{names_in, read_text, remove_file, write_file};
 use crate::stored;
 
 /// The socket of `musterd`. A request and its answer are a line of JSON each.
@@ -79,14 +80,14 @@ impl ActionRecord {
     }
 
     /// Keeps the record until `musterd` has a leader.
-    pub fn defer(&self) -> Result<(), String> {
+    pub fn defer(&self) -> Result<()> {
         let directory = stored::path(WAITING);
         let limit =
             if self.effect == ActionEffect::Reads { MAX_WAITING_READS } else { MAX_WAITING };
         if names_in(&directory).len() >= limit {
-            return Err("too many maintenance actions wait for the audit log".to_owned());
+            bail!("too many maintenance actions wait for the audit log");
         }
-        let json = serde_json::to_vec(self).cannot("encode the record")?;
+        let json = serde_json::to_vec(self).context("cannot encode the record")?;
         write_file(self.path(), json, PRIVATE_MODE)
     }
 
@@ -98,7 +99,7 @@ impl ActionRecord {
     }
 
     /// Deletes a record that has waited.
-    pub fn forget(&self) -> Result<(), String> {
+    pub fn forget(&self) -> Result<()> {
         remove_file(self.path())
     }
 

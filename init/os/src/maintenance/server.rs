@@ -5,6 +5,9 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
+
+use crate::run::reason;
 use muster_pki::operator::operator_key_of;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -54,7 +57,7 @@ pub fn serve(
     (socket, tls): (TcpStream, Arc<ServerConfig>),
     machine: MachineDescription,
     access: impl Fn() -> MachineAccess,
-    act: impl FnOnce(MaintenanceAction, Caller, &mut dyn Transfer) -> Result<String, String>,
+    act: impl FnOnce(MaintenanceAction, Caller, &mut dyn Transfer) -> Result<String>,
 ) -> io::Result<()> {
     let address = socket.peer_addr()?.ip().to_canonical();
     let mut socket = TimedSocket(socket, Instant::now() + ADMISSION_TIMEOUT);
@@ -82,7 +85,8 @@ pub fn serve(
     }
     stream.sock.1 = Instant::now() + SESSION_TIMEOUT;
     send(&mut stream, &Reply::Continue)?;
-    let reply = act(action, caller, &mut stream).map_or_else(Reply::Failed, Reply::Done);
+    let reply = act(action, caller, &mut stream)
+        .map_or_else(|error| Reply::Failed(reason(&error)), Reply::Done);
     send(&mut stream, &reply)
 }
 

@@ -1,5 +1,6 @@
 //! The instance metadata service of EC2, in version 2: each request needs a session's token.
 
+use anyhow::{Result, bail};
 use muster_config::HostConfig;
 use ureq::http::Method;
 
@@ -12,21 +13,21 @@ pub(super) const HEADER: &str = "X-aws-ec2-metadata-token";
 pub(super) const USER_DATA: &str = "latest/user-data";
 
 /// Returns a token for one round.
-pub(super) fn token(client: &HttpClient) -> Result<String, String> {
+pub(super) fn token(client: &HttpClient) -> Result<String> {
     let lifetime = ("X-aws-ec2-metadata-token-ttl-seconds", "300");
     let token = client.send(Method::PUT, "latest/api/token", &[lifetime], "")?;
     let token = token.trim_ascii();
     if !(1..=1024).contains(&token.len()) || !token.iter().all(u8::is_ascii_graphic) {
-        return Err("the metadata service gives no token".to_owned());
+        bail!("the metadata service gives no token");
     }
     Ok(String::from_utf8_lossy(token).into_owned())
 }
 
-pub(super) fn facts(read: ReadFile<'_>, _: &[Link]) -> Result<PlatformFacts, String> {
+pub(super) fn facts(read: ReadFile<'_>, _: &[Link]) -> Result<PlatformFacts> {
     let value = |key: &str| line(read, &format!("latest/meta-data/{key}"));
     let zone = value("placement/availability-zone")?;
     if zone.is_empty() {
-        return Err("the availability zone is missing or empty".to_owned());
+        bail!("the availability zone is missing or empty");
     }
     let labels = [&*value("placement/region")?, &zone, &value("instance-type")?];
     Ok(document::facts(&value("local-hostname")?, labels, Ok(HostConfig::default())))

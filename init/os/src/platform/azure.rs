@@ -1,5 +1,6 @@
 //! Azure's instance metadata service, and the report to its wire server that ends the provisioning.
 
+use anyhow::{Context as _, Result};
 use muster_config::HostConfig;
 use ureq::http::Method;
 
@@ -23,7 +24,7 @@ const WIRE_HEADERS: [(&str, &str); 3] = [
 /// Elements of a goal state. It has some thirty.
 const MAX_ELEMENTS: usize = 256;
 
-pub(super) fn facts(read: ReadFile<'_>, _: &[Link]) -> Result<PlatformFacts, String> {
+pub(super) fn facts(read: ReadFile<'_>, _: &[Link]) -> Result<PlatformFacts> {
     let compute = required(read, "metadata/instance/compute?api-version=2021-01-01")?;
     let (region, zone) = (text(&compute["location"]).to_ascii_lowercase(), text(&compute["zone"]));
     // Zones are numbers, and Azure's cloud controller puts the region before them.
@@ -34,25 +35,25 @@ pub(super) fn facts(read: ReadFile<'_>, _: &[Link]) -> Result<PlatformFacts, Str
     Ok(document::facts(&name, labels, Ok(HostConfig::default())))
 }
 
-pub(super) fn report_ready(wire_server: &HttpClient) -> Result<(), String> {
+pub(super) fn report_ready(wire_server: &HttpClient) -> Result<()> {
     let goal = wire_server.get("machine/?comp=goalstate", &WIRE_HEADERS[..2])?;
     let report = ready_report(&goal.unwrap_or_default())?;
     wire_server.send(Method::POST, "machine/?comp=health", &WIRE_HEADERS, &report).map(drop)
 }
 
 /// Returns the report that answers a goal state.
-pub(super) fn ready_report(goal: &[u8]) -> Result<String, String> {
+pub(super) fn ready_report(goal: &[u8]) -> Result<String> {
     // The parser recurses into elements.
     let text =
         str::from_utf8(goal).ok().filter(|text| text.matches('<').count() <= 2 * MAX_ELEMENTS);
     let goal = text.and_then(|text| roxmltree::Document::parse(text).ok());
-    let goal = goal.ok_or("the goal state is missing, or is not XML")?;
+    let goal = goal.context("the goal state is missing, or is not XML")?;
     let value = |name: &str| {
         let text =
             goal.descendants().find(|node| node.has_tag_name(name)).and_then(|node| node.text());
         let text = text.map(str::trim).filter(|text| !text.is_empty());
-        let text = text.ok_or_else(|| format!("the goal state has no {name}"))?;
-        Ok::<_, String>(text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
+        let text = text.with_context(|| format!("the goal state has no {name}"))?;
+        anyhow::Ok(text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
     };
     Ok(format!(
         "<?xml version=\"1.0\" encoding=\"utf-8\"?>\

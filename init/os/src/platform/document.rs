@@ -1,16 +1,18 @@
 //! Values in a platform's metadata. Whoever creates a machine writes them, so each is checked, and no message has a
 //! document's text: some contain secrets.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_config::HostConfig;
 use serde_json::Value;
 
+use crate::run::reason;
 use crate::stored::PlatformFacts;
 
 /// Bytes of a file or a reply. A reader returns one more, so that its user can tell.
 pub(super) const MAX_DOCUMENT: usize = 1 << 20;
 
 /// Returns a file, a key or the reply for a path; `None` if there is none.
-pub(super) type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
+pub(super) type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>>;
 
 const LABELS: [&str; 3] = [
     "topology.kubernetes.io/region",
@@ -19,31 +21,31 @@ const LABELS: [&str; 3] = [
 ];
 
 /// Parses a mapping in JSON or YAML. An empty document has no keys.
-pub(super) fn parse(name: &str, bytes: &[u8]) -> Result<Value, String> {
+pub(super) fn parse(name: &str, bytes: &[u8]) -> Result<Value> {
     if bytes.len() > MAX_DOCUMENT {
-        return Err(format!("{name} has more than {MAX_DOCUMENT} bytes"));
+        bail!("{name} has more than {MAX_DOCUMENT} bytes");
     }
     let text =
-        &muster_config::decode_text(bytes).map_err(|_| format!("{name} is not text in UTF-8"))?;
+        &muster_config::decode_text(bytes).map_err(|_| anyhow!("{name} is not text in UTF-8"))?;
     let value =
         serde_json::from_str(text).or_else(|_| serde_saphyr::from_str(text)).map_err(|error| {
             let place = error.location().map(|place| format!(" in line {}", place.line()));
-            format!("{name} is neither YAML nor JSON{}", place.unwrap_or_default())
+            anyhow!("{name} is neither YAML nor JSON{}", place.unwrap_or_default())
         })?;
     match value {
         Value::Object(_) | Value::Null => Ok(value),
-        _ => Err(format!("{name} is not a mapping of keys to values")),
+        _ => Err(anyhow!("{name} is not a mapping of keys to values")),
     }
 }
 
 /// Reads a document that the platform always has.
-pub(super) fn required(read: ReadFile<'_>, name: &str) -> Result<Value, String> {
+pub(super) fn required(read: ReadFile<'_>, name: &str) -> Result<Value> {
     let value = read(name)?.map(|bytes| parse(name, &bytes)).transpose()?;
-    value.filter(Value::is_object).ok_or_else(|| format!("{name} is missing or empty"))
+    value.filter(Value::is_object).with_context(|| format!("{name} is missing or empty"))
 }
 
 /// Reads a single value; nothing if there is none.
-pub(super) fn line(read: ReadFile<'_>, name: &str) -> Result<String, String> {
+pub(super) fn line(read: ReadFile<'_>, name: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&read(name)?.unwrap_or_default()).trim().to_owned())
 }
 
@@ -74,7 +76,7 @@ pub(super) fn items(value: &Value) -> &[Value] {
 pub(super) fn facts(
     hostname: &str,
     labels: [&str; 3],
-    network: Result<HostConfig, String>,
+    network: Result<HostConfig>,
 ) -> PlatformFacts {
     let name =
         hostname.split('.').next().unwrap_or_default().to_ascii_lowercase().replace('_', "-");
@@ -82,7 +84,7 @@ pub(super) fn facts(
     PlatformFacts {
         hostname: name.parse().ok().filter(|_| name != "localhost"),
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
-        network_problem: network.as_ref().err().cloned(),
+        network_problem: network.as_ref().err().map(reason),
         network: network.unwrap_or_default(),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Result;
 use muster_files::PRIVATE_MODE;
 
 use super::http::{METADATA_ADDRESS, MetadataUrl, WIRE_SERVER_ADDRESS};
@@ -71,7 +72,7 @@ table inet {table} {{
     )
 }
 
-pub(super) fn install(platform: Platform, url: Option<MetadataUrl>) -> Result<(), String> {
+pub(super) fn install(platform: Platform, url: Option<MetadataUrl>) -> Result<()> {
     write_file(FILE, rules(platform, url), PRIVATE_MODE)?;
     run("nft", &["--file", FILE]).map(drop)
 }

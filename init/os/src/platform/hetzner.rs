@@ -1,5 +1,7 @@
 //! The metadata service of Hetzner Cloud. DHCP gives IPv4 and the private networks; only the metadata has IPv6.
 
+use anyhow::Result;
+
 use super::document::{self, ReadFile, required, text};
 use super::network_config;
 use crate::hardware::Link;
@@ -7,7 +9,7 @@ use crate::stored::PlatformFacts;
 
 pub(super) const USER_DATA: &str = "hetzner/v1/userdata";
 
-pub(super) fn facts(read: ReadFile<'_>, links: &[Link]) -> Result<PlatformFacts, String> {
+pub(super) fn facts(read: ReadFile<'_>, links: &[Link]) -> Result<PlatformFacts> {
     let metadata = required(read, "hetzner/v1/metadata")?;
     let zone = text(&metadata["availability-zone"]);
     // As Hetzner's cloud controller does, it takes the location as the region: fsn1 of fsn1-dc14.

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow};
 use muster_types::text::{quoted, sanitize};
 use ureq::Agent;
 use ureq::http::{Method, Request};
@@ -31,9 +32,9 @@ impl From<Ipv4Addr> for MetadataUrl {
 }
 
 impl FromStr for MetadataUrl {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self> {
         let host = text.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
         let address = host.and_then(|host| {
             host.parse::<SocketAddr>().or_else(|_| format!("{host}:{HTTP_PORT}").parse()).ok()
@@ -42,7 +43,7 @@ impl FromStr for MetadataUrl {
         address
             .filter(|one| one.port() != 0 && !one.ip().is_unspecified() && !has_zone)
             .map(Self)
-            .ok_or_else(|| {
+            .with_context(|| {
                 format!(
                     "{} is not http:// and an IP address, such as http://10.0.0.1:8080",
                     quoted(text)
@@ -76,11 +77,7 @@ impl HttpClient {
     }
 
     /// Returns `None` for the status 404.
-    pub(super) fn get(
-        &self,
-        path: &str,
-        headers: &[(&str, &str)],
-    ) -> Result<Option<Vec<u8>>, String> {
+    pub(super) fn get(&self, path: &str, headers: &[(&str, &str)]) -> Result<Option<Vec<u8>>> {
         self.request(Method::GET, path, headers, None)
     }
 
@@ -91,9 +88,9 @@ impl HttpClient {
         path: &str,
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>> {
         let reply = self.request(method, path, headers, Some(body))?;
-        reply.ok_or_else(|| format!("{}/{path} answers 404 Not Found", self.base))
+        reply.with_context(|| format!("{}/{path} answers 404 Not Found", self.base))
     }
 
     fn request(
@@ -102,9 +99,10 @@ impl HttpClient {
         path: &str,
         headers: &[(&str, &str)],
         body: Option<&str>,
-    ) -> Result<Option<Vec<u8>>, String> {
+    ) -> Result<Option<Vec<u8>>> {
         let url = format!("{}/{path}", self.base);
-        let failed = |why: &dyn fmt::Display| sanitize(&format!("no reply from {url}: {why}"));
+        let failed =
+            |why: &dyn fmt::Display| anyhow!(sanitize(&format!("no reply from {url}: {why}")));
         let request = Request::builder().method(method).uri(&url);
         let request =
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
@@ -122,7 +120,7 @@ impl HttpClient {
                     .map_err(|why| failed(&why))?;
                 Ok(Some(bytes))
             }
-            _ => Err(format!("{url} answers {}", reply.status())),
+            _ => Err(anyhow!("{url} answers {}", reply.status())),
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_config::{Addressing, DeviceSelector, HostConfig, InterfaceConfig, RouteConfig};
 use muster_types::Subnet;
 use muster_types::text::quoted;
@@ -26,7 +27,7 @@ struct Converter<'a> {
     search_domains: Vec<String>,
 }
 
-pub(super) fn convert(config: &Value, links: &[Link]) -> Result<HostConfig, String> {
+pub(super) fn convert(config: &Value, links: &[Link]) -> Result<HostConfig> {
     let config = config.get("network").unwrap_or(config);
     if config.is_null() || config["config"] == "disabled" {
         return Ok(HostConfig::default());
@@ -34,7 +35,7 @@ pub(super) fn convert(config: &Value, links: &[Link]) -> Result<HostConfig, Stri
     let entries = items(&config["config"]);
     let ethernets: Vec<_> = config["ethernets"].as_object().into_iter().flatten().collect();
     if entries.len() + ethernets.len() > MAX_ENTRIES {
-        return Err(format!("it has more than {MAX_ENTRIES} entries"));
+        bail!("it has more than {MAX_ENTRIES} entries");
     }
     let described =
         ethernets.len() + entries.iter().filter(|one| one["type"] == "physical").count();
@@ -48,11 +49,11 @@ pub(super) fn convert(config: &Value, links: &[Link]) -> Result<HostConfig, Stri
                 .iter()
                 .find(|kind| config[kind].as_object().is_some_and(|all| !all.is_empty()))
             {
-                return Err(format!("it has {kind}, and only plain interfaces are supported"));
+                bail!("it has {kind}, and only plain interfaces are supported");
             }
             ethernets.into_iter().try_for_each(|(name, one)| converter.ethernet(name, one))?;
         }
-        _ => return Err("it has neither `version: 1` nor `version: 2`".to_owned()),
+        _ => bail!("it has neither `version: 1` nor `version: 2`"),
     }
     converter.nameservers.truncate(MAX_NAMESERVERS);
     Ok(HostConfig {
@@ -65,15 +66,12 @@ pub(super) fn convert(config: &Value, links: &[Link]) -> Result<HostConfig, Stri
 
 impl Converter<'_> {
     /// Adds an item of version 1.
-    fn entry(&mut self, entry: &Value) -> Result<(), String> {
+    fn entry(&mut self, entry: &Value) -> Result<()> {
         match text(&entry["type"]).as_str() {
             "nameserver" => return self.resolver(&entry["address"], &entry["search"]),
             "physical" => {}
             kind => {
-                return Err(format!(
-                    "it has the type {}, and only plain interfaces are supported",
-                    quoted(kind)
-                ));
+                bail!("it has the type {}, and only plain interfaces are supported", quoted(kind));
             }
         }
         let subnets = items(&entry["subnets"]);
@@ -96,7 +94,7 @@ impl Converter<'_> {
                 }
                 "dhcp" | "dhcp4" | "dhcp6" | "manual" => {}
                 _ if kind.starts_with("ipv6_") => {}
-                _ => return Err(format!("it has a subnet of the unknown type {}", quoted(&kind))),
+                _ => bail!("it has a subnet of the unknown type {}", quoted(&kind)),
             }
             // Servers that are named would replace those of the lease.
             if !has_lease {
@@ -108,7 +106,7 @@ impl Converter<'_> {
     }
 
     /// Adds an item of `ethernets` of version 2.
-    fn ethernet(&mut self, name: &str, ethernet: &Value) -> Result<(), String> {
+    fn ethernet(&mut self, name: &str, ethernet: &Value) -> Result<()> {
         let has_lease =
             ethernet["dhcp4"] == true || ["yes", "true"].contains(&&*text(&ethernet["dhcp4"]));
         let (dhcp, mtu) = (has_lease.then_some(true), mtu(&ethernet["mtu"])?);
@@ -132,7 +130,7 @@ impl Converter<'_> {
     }
 
     /// Selects by the MAC address. A name is that of another distribution, so it counts only without one.
-    fn interface(&mut self, mac: &str, name: &str, addressing: &Addressing) -> Result<(), String> {
+    fn interface(&mut self, mac: &str, name: &str, addressing: &Addressing) -> Result<()> {
         // DHCP is the default, also for a card that is gone.
         if addressing.addresses.is_empty()
             && addressing.routes.is_empty()
@@ -148,12 +146,12 @@ impl Converter<'_> {
         };
         let wanted = quoted(if mac.is_empty() { name } else { mac });
         let [link] = self.links.iter().filter(is_it).collect::<Vec<_>>()[..] else {
-            return Err(format!("the machine does not have exactly one interface {wanted}"));
+            bail!("the machine does not have exactly one interface {wanted}");
         };
         let device_selector =
             DeviceSelector { hardware_addr: Some(link.mac.clone()), ..DeviceSelector::default() };
         if self.interfaces.iter().any(|other| other.device_selector == device_selector) {
-            return Err(format!("it has the interface {wanted} twice"));
+            bail!("it has the interface {wanted} twice");
         }
         let addressing = addressing.clone();
         self.interfaces.push(InterfaceConfig {
@@ -164,7 +162,7 @@ impl Converter<'_> {
         Ok(())
     }
 
-    fn resolver(&mut self, servers: &Value, domains: &Value) -> Result<(), String> {
+    fn resolver(&mut self, servers: &Value, domains: &Value) -> Result<()> {
         for server in items(servers).iter().take(MAX_ENTRIES) {
             let server = address(&text(server))?;
             if !self.nameservers.contains(&server) {
@@ -174,7 +172,7 @@ impl Converter<'_> {
         for domain in items(domains).iter().take(MAX_ENTRIES).map(text) {
             let is_name = domain.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
             if !is_name || !(1..=253).contains(&domain.len()) {
-                return Err(format!("{} is not a search domain", quoted(&domain)));
+                bail!("{} is not a search domain", quoted(&domain));
             }
             if !self.search_domains.contains(&domain) {
                 self.search_domains.push(domain);
@@ -184,12 +182,12 @@ impl Converter<'_> {
     }
 }
 
-fn address(text: &str) -> Result<IpAddr, String> {
-    text.parse().map_err(|_| format!("{} is not an IP address", quoted(text)))
+fn address(text: &str) -> Result<IpAddr> {
+    text.parse().map_err(|_| anyhow!("{} is not an IP address", quoted(text)))
 }
 
 /// Parses an address with the length of its prefix. That follows a slash, or is `mask`: a number or a netmask.
-fn prefixed(text: &str, mask: &str) -> Result<(IpAddr, u8), String> {
+fn prefixed(text: &str, mask: &str) -> Result<(IpAddr, u8)> {
     let (own, mask) = text.split_once('/').unwrap_or((text, mask));
     let length = |mask: u128| {
         let is_contiguous = mask.leading_ones() == mask.count_ones();
@@ -203,21 +201,21 @@ fn prefixed(text: &str, mask: &str) -> Result<(IpAddr, u8), String> {
     let own = address(own)?;
     let bits = bits.filter(|bits| Subnet::containing(own, *bits).is_some());
     bits.map(|bits| (own, bits))
-        .ok_or_else(|| format!("{own} has no valid prefix length or netmask"))
+        .with_context(|| format!("{own} has no valid prefix length or netmask"))
 }
 
-fn gateway(value: &Value) -> Result<Option<IpAddr>, String> {
+fn gateway(value: &Value) -> Result<Option<IpAddr>> {
     let gateway = Some(text(value)).filter(|text| !text.is_empty());
     // Nova writes zeros for a network on the link.
     Ok(gateway.as_deref().map(address).transpose()?.filter(|one| !one.is_unspecified()))
 }
 
-fn default_route(value: &Value) -> Result<Option<RouteConfig>, String> {
+fn default_route(value: &Value) -> Result<Option<RouteConfig>> {
     Ok(gateway(value)?
         .map(|gateway| RouteConfig { gateway: Some(gateway), ..RouteConfig::default() }))
 }
 
-fn route(route: &Value, to: &[&str], via: &str) -> Result<RouteConfig, String> {
+fn route(route: &Value, to: &[&str], via: &str) -> Result<RouteConfig> {
     let (gateway, to) = (gateway(&route[via])?, first(route, to));
     let metric = route["metric"].as_u64().and_then(|metric| metric.try_into().ok());
     if to == "default" && gateway.is_some() {
@@ -227,10 +225,10 @@ fn route(route: &Value, to: &[&str], via: &str) -> Result<RouteConfig, String> {
     Ok(RouteConfig { network: Subnet::containing(network, bits), gateway, metric })
 }
 
-fn mtu(value: &Value) -> Result<Option<u32>, String> {
+fn mtu(value: &Value) -> Result<Option<u32>> {
     let bytes = text(value).parse().ok().filter(|bytes| (576..=65_535).contains(bytes));
     if bytes.is_none() && !value.is_null() {
-        return Err(format!("{} is not an MTU from 576 to 65535", quoted(&text(value))));
+        bail!("{} is not an MTU from 576 to 65535", quoted(&text(value)));
     }
     Ok(bytes)
 }

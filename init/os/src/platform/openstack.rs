@@ -1,5 +1,6 @@
 //! Nova's metadata. The config drive and the service have the same paths.
 
+use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::document::{self, ReadFile, first, items, line, parse, required, text};
@@ -11,7 +12,7 @@ pub(super) const USER_DATA: &str = "openstack/latest/user_data";
 
 const NETWORK_DATA: &str = "openstack/latest/network_data.json";
 
-pub(super) fn facts(read: ReadFile<'_>, links: &[Link]) -> Result<PlatformFacts, String> {
+pub(super) fn facts(read: ReadFile<'_>, links: &[Link]) -> Result<PlatformFacts> {
     let metadata = required(read, "openstack/latest/meta_data.json")?;
     let network = read(NETWORK_DATA)?.map_or(Ok(Value::Null), |bytes| parse(NETWORK_DATA, &bytes));
     let network =

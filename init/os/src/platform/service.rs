@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
+
 use super::document::ReadFile;
 use super::http::{HttpClient, METADATA_ADDRESS, MetadataUrl, WIRE_SERVER_ADDRESS};
 use super::kind::Platform;
 use super::{aws, azure, gcp, hetzner, openstack, user_data};
 use crate::hardware::Link;
+use crate::run::copy;
 use crate::stored::PlatformFacts;
 
 /// Time limit of a request. Nova takes seconds for its first reply.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-type ReadFacts = fn(ReadFile<'_>, &[Link]) -> Result<PlatformFacts, String>;
+type ReadFacts = fn(ReadFile<'_>, &[Link]) -> Result<PlatformFacts>;
 
 pub(super) struct MetadataService {
     platform: Platform,
@@ -25,9 +28,9 @@ pub(super) struct MetadataService {
 /// The results of a round; `None` for what was not asked.
 #[derive(Default)]
 pub(super) struct PollRound {
-    pub(super) report: Option<Result<(), String>>,
-    pub(super) facts: Option<Result<PlatformFacts, String>>,
-    pub(super) user_data: Option<Result<String, String>>,
+    pub(super) report: Option<Result<()>>,
+    pub(super) facts: Option<Result<PlatformFacts>>,
+    pub(super) user_data: Option<Result<String>>,
 }
 
 impl PollRound {
@@ -35,8 +38,8 @@ impl PollRound {
     pub(super) fn problems(&self) -> Vec<String> {
         let report = self.report.iter().filter_map(|result| result.as_ref().err());
         let facts = self.facts.iter().filter_map(|result| result.as_ref().err());
-        let report = report.map(|why| format!("cannot report to Azure that it is ready: {why}"));
-        report.chain(facts.map(|why| format!("cannot read its metadata: {why}"))).collect()
+        let report = report.map(|why| format!("cannot report to Azure that it is ready: {why:#}"));
+        report.chain(facts.map(|why| format!("cannot read its metadata: {why:#}"))).collect()
     }
 }
 
@@ -60,7 +63,7 @@ impl MetadataService {
     pub(super) fn poll(&mut self, wants_user_data: bool, links: &[Link]) -> PollRound {
         // Whatever the configuration: without the report, Azure fails the deployment, and nobody reads the reason.
         let report = self.wire_server.as_ref().map(azure::report_ready);
-        self.wire_server.take_if(|_| report == Some(Ok(())));
+        self.wire_server.take_if(|_| matches!(report, Some(Ok(()))));
         let mut round = PollRound { report, ..PollRound::default() };
         if !self.needs_facts && !wants_user_data {
             return round;
@@ -78,7 +81,7 @@ impl MetadataService {
             Platform::Metal | Platform::NoCloud | Platform::Vmware => return round,
         };
         let read = |path: &str| {
-            token.as_ref().map_err(String::clone)?;
+            token.as_ref().map_err(copy)?;
             self.client.get(path, header.as_slice())
         };
         round.facts = self.needs_facts.then(|| facts(&read, links));

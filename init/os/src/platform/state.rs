@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use anyhow::{Context as _, Result};
 use muster_files::PRIVATE_MODE;
 use serde::{Deserialize, Serialize};
 
 use super::kind::Platform;
 use super::vmware::GuestInfo;
 use crate::paths::RUN;
-use crate::run::{Attempted as _, read_text, write_file};
+use crate::run::{read_text, reason, write_file};
 
 /// File in [`RUN`].
 const FILE: &str = "platform.json";
@@ -65,15 +66,16 @@ impl PlatformState {
         serde_json::from_str(&read_text(Path::new(RUN).join(FILE))).ok()
     }
 
-    pub(super) fn store(&self) -> Result<(), String> {
-        let json = serde_json::to_vec(self).cannot("encode the platform")?;
+    pub(super) fn store(&self) -> Result<()> {
+        let json = serde_json::to_vec(self).context("cannot encode the platform")?;
         write_file(Path::new(RUN).join(FILE), json, PRIVATE_MODE)
     }
 
     /// The user data stays until the machine has its own copy.
     pub(super) fn hide_user_data_if(&mut self, is_installed: bool) {
         if is_installed && self.exposes_user_data.is_some() {
-            self.exposes_user_data = GuestInfo::default().erase_user_data().err();
+            self.exposes_user_data =
+                GuestInfo::default().erase_user_data().err().as_ref().map(reason);
         }
     }
 

@@ -1,5 +1,7 @@
 //! The time servers of the clouds. timesyncd asks them only if neither the configuration nor DHCP names one.
 
+use anyhow::Result;
+
 use super::kind::Platform;
 use crate::run::write_file;
 use crate::seed::Seed;
@@ -10,7 +12,7 @@ const FILE: &str = "/run/systemd/timesyncd.conf.d/platform.conf";
 const PUBLIC_MODE: u32 = 0o644;
 
 /// Call it before timesyncd starts.
-pub(super) fn write(platform: Platform, seed: &Seed) -> Result<(), String> {
+pub(super) fn write(platform: Platform, seed: &Seed) -> Result<()> {
     render(platform, seed).map_or(Ok(()), |text| write_file(FILE, text, PUBLIC_MODE))
 }
 

@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use data_encoding::BASE64_NOPAD;
 use flate2::read::MultiGzDecoder;
 use muster_config::{MAX_BYTES, decode_text};
@@ -24,10 +25,11 @@ const FOREIGN: [(&str, &str); 5] = [
 ];
 
 /// Returns `node.yaml`, or the reason against it.
-pub(super) fn decode(platform: Platform, bytes: Option<Vec<u8>>) -> Result<String, String> {
+pub(super) fn decode(platform: Platform, bytes: Option<Vec<u8>>) -> Result<String> {
     let bytes = unwrap("the user data", bytes.unwrap_or_default())?;
-    let text = decode_text(&bytes)
-        .map_err(|_| "the user data is not text; give node.yaml as it is, or in gzip or base64")?;
+    let text = decode_text(&bytes).map_err(|_| {
+        anyhow!("the user data is not text; give node.yaml as it is, or in gzip or base64")
+    })?;
     if text.trim().is_empty() {
         let place = match platform {
             Platform::NoCloud => "the file user-data of the volume cidata",
@@ -36,12 +38,10 @@ pub(super) fn decode(platform: Platform, bytes: Option<Vec<u8>>) -> Result<Strin
             Platform::Vmware => "guestinfo.userdata",
             _ => "the machine's user data",
         };
-        return Err(format!(
-            "there is no user data; put node.yaml into {place}, or use `musterctl apply-config`"
-        ));
+        bail!("there is no user data; put node.yaml into {place}, or use `musterctl apply-config`");
     }
     match foreign_kind(&text) {
-        Some(kind) => Err(format!(
+        Some(kind) => Err(anyhow!(
             "the user data is {kind}, which Muster OS does not run; give node.yaml instead"
         )),
         None => Ok(text),
@@ -49,14 +49,14 @@ pub(super) fn decode(platform: Platform, bytes: Option<Vec<u8>>) -> Result<Strin
 }
 
 /// Removes gzip and base64. A document has a colon, so it is never taken for base64.
-pub(super) fn unwrap(name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, String> {
-    let too_large = || format!("{name} is too large: it may have {MAX_BYTES} bytes");
+pub(super) fn unwrap(name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>> {
+    let too_large = || anyhow!("{name} is too large: it may have {MAX_BYTES} bytes");
     for _ in 0..=MAX_LAYERS {
         if bytes.len() > MAX_ENCODED {
             return Err(too_large());
         }
         bytes = match &bytes[..] {
-            [0x1f, 0x8b, ..] => gunzip(&bytes).ok_or_else(|| {
+            [0x1f, 0x8b, ..] => gunzip(&bytes).with_context(|| {
                 format!(
                     "{name} is damaged gzip; if the platform takes only text, encode it in base64"
                 )
@@ -68,7 +68,7 @@ pub(super) fn unwrap(name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, String> 
             },
         };
     }
-    Err(format!("{name} is encoded more than {MAX_LAYERS} times; encode it once"))
+    Err(anyhow!("{name} is encoded more than {MAX_LAYERS} times; encode it once"))
 }
 
 fn gunzip(bytes: &[u8]) -> Option<Vec<u8>> {

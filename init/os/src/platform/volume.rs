@@ -4,9 +4,11 @@ use std::fs::File;
 use std::io::{ErrorKind, Read as _};
 use std::path::Path;
 
+use anyhow::{Context as _, Result, bail};
+
 use super::document::{MAX_DOCUMENT, ReadFile};
 use crate::hardware;
-use crate::run::{Attempted as _, mount, run};
+use crate::run::{mount, run};
 
 /// Their labels, in either case.
 pub(super) const NOCLOUD: &str = "cidata";
@@ -28,11 +30,8 @@ pub(super) fn find(wanted: &str) -> Option<(String, String)> {
 }
 
 /// Mounts a volume for as long as `work` reads its files.
-pub(super) fn read<T>(
-    label: &str,
-    work: impl FnOnce(ReadFile<'_>) -> Result<T, String>,
-) -> Result<T, String> {
-    let (device, kind) = find(label).ok_or_else(|| {
+pub(super) fn read<T>(label: &str, work: impl FnOnce(ReadFile<'_>) -> Result<T>) -> Result<T> {
+    let (device, kind) = find(label).with_context(|| {
         format!("there is no ISO or FAT volume with the label {label}; attach one, and reboot")
     })?;
     mount(&device, MOUNT_POINT, &kind, "ro,nodev,nosuid,noexec")?;
@@ -41,14 +40,14 @@ pub(super) fn read<T>(
     result
 }
 
-pub(super) fn read_file(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, String> {
+pub(super) fn read_file(directory: &Path, name: &str) -> Result<Option<Vec<u8>>> {
     let (path, mut bytes) = (directory.join(name), Vec::new());
     // A link may lead to a file of the machine, and a pipe would block the boot.
     let read = match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Ok(found) if !found.is_file() => return Err(format!("{name} is not a regular file")),
+        Ok(found) if !found.is_file() => bail!("{name} is not a regular file"),
         _ => File::open(path)
             .and_then(|file| file.take(MAX_DOCUMENT as u64 + 1).read_to_end(&mut bytes)),
     };
-    read.map(|_| Some(bytes)).cannot(format!("read {name}"))
+    read.map(|_| Some(bytes)).with_context(|| format!("cannot read {name}"))
 }

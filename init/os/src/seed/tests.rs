@@ -1,3 +1,4 @@
+use anyhow::Result;
 use proptest::prelude::*;
 
 use super::*;
@@ -7,7 +8,7 @@ fn seed() -> Seed {
     Seed { node_file: Some("machine: {}\n".to_owned()), operators: vec![key], ..Seed::default() }
 }
 
-fn copy(image: &[u8]) -> Result<Vec<u8>, String> {
+fn copy(image: &[u8]) -> Result<Vec<u8>> {
     let (from, to) = (tempfile::tempfile().unwrap(), tempfile::NamedTempFile::new().unwrap());
     from.write_all_at(image, 0).unwrap();
     seed().copy_into_image(&from, to.as_file())?;
@@ -36,7 +37,7 @@ fn only_the_seed_of_an_image_changes_wherever_it_lies() {
         assert!(copy(&filled).unwrap() == filled, "a filled image can be filled again");
     }
     for other in [vec![], vec![7; SIZE], empty[..SIZE - 1].to_vec(), empty.repeat(2)] {
-        assert!(copy(&other).unwrap_err().contains("no image of Muster OS"));
+        assert!(format!("{:#}", copy(&other).unwrap_err()).contains("no image of Muster OS"));
     }
 }
 
@@ -88,7 +89,7 @@ fn a_written_seed_leaves_nothing_of_the_one_before() {
     let (file, plain) = (tempfile::NamedTempFile::new().unwrap(), Seed::default());
     for seed in [seed(), seed(), plain.clone()] {
         seed.write(file.path()).unwrap();
-        assert_eq!(Seed::read(file.path()), Ok(seed));
+        assert_eq!(Seed::read(file.path()).unwrap(), seed);
     }
     assert!(std::fs::read(file.path()).unwrap() == plain.encode().unwrap());
 }

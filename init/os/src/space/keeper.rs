@@ -7,11 +7,12 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use muster_files::PRIVATE_MODE;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::StateRoom;
-use crate::run::{Attempted as _, read_text, remove_file, run, write_file};
+use crate::run::{read_text, reason, remove_file, run, write_file};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,7 @@ pub fn has_paused_pods() -> bool {
 pub fn watch(log: impl Fn(&str)) {
     let mut last = Ok(());
     loop {
-        let result = adjust(&log);
+        let result = adjust(&log).map_err(|error| reason(&error));
         if let Err(why) = &result
             && result != last
         {
@@ -65,7 +66,7 @@ pub fn watch(log: impl Fn(&str)) {
 }
 
 /// Takes or ends the measures that the free space calls for.
-pub fn adjust(log: impl Fn(&str)) -> Result<(), String> {
+pub fn adjust(log: impl Fn(&str)) -> Result<()> {
     let Some(room) = StateRoom::read() else { return Ok(()) };
     let before = Measures {
         pauses_pods: has_paused_pods(),
@@ -85,7 +86,7 @@ pub fn adjust(log: impl Fn(&str)) -> Result<(), String> {
     kept.and(moved)
 }
 
-fn move_journal(is_to_memory: bool) -> Result<(), String> {
+fn move_journal(is_to_memory: bool) -> Result<()> {
     if is_to_memory {
         write_file(JOURNAL_IN_MEMORY, "", PRIVATE_MODE)?;
         run("journalctl", &["--relinquish-var"]).map(drop)
@@ -95,18 +96,14 @@ fn move_journal(is_to_memory: bool) -> Result<(), String> {
     }
 }
 
-fn keep_spare(
-    (spare, pods): (&Path, &Path),
-    room: StateRoom,
-    pauses_pods: bool,
-) -> Result<(), String> {
+fn keep_spare((spare, pods): (&Path, &Path), room: StateRoom, pauses_pods: bool) -> Result<()> {
     let (stock, mark) = (spare.join(STOCK), spare.join(PAUSED));
     // First, or the pod that has filled the disk would take the spare too.
     let frozen = set_frozen(pods, pauses_pods);
     if room.is_exhausted() && stock.exists() {
-        fs::remove_dir_all(&stock).cannot("delete the spare files")?;
+        fs::remove_dir_all(&stock).context("cannot delete the spare files")?;
     } else if room.has_room_for_spare() {
-        fill(&stock, room.spare()).cannot("create the spare files")?;
+        fill(&stock, room.spare()).context("cannot create the spare files")?;
     }
     if !pauses_pods {
         remove_file(mark)?;
@@ -132,12 +129,12 @@ fn is_frozen(cgroup: &Path) -> bool {
 }
 
 /// A frozen process can still be killed, so kubelet goes on evicting.
-fn set_frozen(cgroup: &Path, is_wanted: bool) -> Result<(), String> {
+fn set_frozen(cgroup: &Path, is_wanted: bool) -> Result<()> {
     if !cgroup.exists() || is_frozen(cgroup) == is_wanted {
         return Ok(());
     }
     fs::write(cgroup.join("cgroup.freeze"), if is_wanted { "1" } else { "0" })
-        .cannot("pause or resume the pods")?;
+        .context("cannot pause or resume the pods")?;
     // A write that is under way ends first.
     for _ in 0..20 {
         if !is_wanted || read_text(cgroup.join("cgroup.events")).contains("frozen 1") {

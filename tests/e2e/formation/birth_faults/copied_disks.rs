@@ -8,8 +8,8 @@ use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, scenario, until};
+use musterd::machine::identity;
 use musterd::machine::state_dir::StateDir;
-use musterd::startup::prepare;
 
 use super::founders::Founders;
 
@@ -38,7 +38,7 @@ fn machines_with_one_identity_found_nothing_and_name_each_other_until_one_is_wip
         })?;
         founders.cluster.kill("cp-2")?;
         std::fs::remove_dir_all(&second)?;
-        prepare::identity::open(&StateDir::open(&second)?, false)?;
+        identity::open(&StateDir::open(&second)?, false)?;
         founders.cluster.start("cp-2")?;
         founders.all_healthy()
     });
@@ -68,7 +68,7 @@ fn a_founder_put_back_to_before_the_birth_is_refused_with_what_to_do() {
         ensure!(!raft.exists(), "it has started a new log: {}", raft.display());
         founders.cluster.ctl(&["node", "remove", "cp-2", "--yes"])?.success()?;
         std::fs::remove_dir_all(&state)?;
-        prepare::identity::open(&StateDir::open(&state)?, false)?;
+        identity::open(&StateDir::open(&state)?, false)?;
         founders.cluster.start("cp-2")?;
         founders.all_healthy()
     });

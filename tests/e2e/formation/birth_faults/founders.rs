@@ -12,8 +12,8 @@ use muster_tests::ctl::{CommandOutput, binary};
 use muster_tests::lab::LabProcess;
 use muster_tests::{ClusterPlan, Lab, LabCluster, until};
 use muster_types::ClusterId;
+use musterd::machine::identity;
 use musterd::machine::state_dir::StateDir;
-use musterd::startup::prepare;
 use serde_json::Value;
 
 /// Timeout for a process to reach its fail point.
@@ -39,7 +39,7 @@ impl Founders {
         let mut ids = BTreeMap::new();
         for name in cluster.names() {
             let state = StateDir::open(&cluster.node(&name).host.dir().join("state"))?;
-            let (identity, _) = prepare::identity::open(&state, false)?;
+            let (identity, _) = identity::open(&state, false)?;
             ids.insert(identity.node_id(), name);
         }
         Ok(Self { cluster, ranked: ids.into_values().collect(), expect: plan.expect.into() })

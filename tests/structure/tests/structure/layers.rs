@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use muster_structure::bans::{DependencyBans, dependents};
-use muster_structure::cycles::importers;
+use muster_structure::cycles::against_order;
 use muster_structure::layers::{Package, linked, packages};
 use muster_structure::workspace;
 
@@ -119,15 +119,34 @@ fn the_graph_holds_what_is_known_to_be_linked() -> Result<()> {
     Ok(())
 }
 
-/// Top-level modules of the daemon that may import `api`: the root, the re-exports, and the composition.
-const ABOVE_THE_API: [&str; 3] = ["crate", "aliases", "node"];
+/// The folders of `daemon/src`. Each imports only those before it.
+const DAEMON_LAYERS: [&str; 20] = [
+    "process",
+    "machine",
+    "raft",
+    "status",
+    "pki",
+    "config",
+    "releases",
+    "audit",
+    "membership",
+    "etcd",
+    "health",
+    "disruption",
+    "rollout",
+    "kubernetes",
+    "metrics",
+    "log_forwarding",
+    "startup",
+    "install",
+    "api",
+    "node",
+];
 
 #[test]
-fn only_the_composition_of_the_daemon_imports_its_api() -> Result<()> {
-    let mut found = importers(&workspace().join("daemon/src/lib.rs"), "api")?;
-    ensure!(!found.is_empty(), "not even the composition was found");
-    found.retain(|name| !name.split("::").next().is_some_and(|top| ABOVE_THE_API.contains(&top)));
-    ensure!(found.is_empty(), "{found:?} import `api`; move what they need to its subject");
+fn a_folder_of_the_daemon_imports_only_those_before_it() -> Result<()> {
+    let found = against_order(&workspace().join("daemon/src/lib.rs"), &DAEMON_LAYERS)?;
+    ensure!(found.is_empty(), "move what they need to a lower layer:\n  {}", found.join("\n  "));
     Ok(())
 }
 
@@ -143,6 +162,9 @@ fn an_import_is_found_by_any_path() -> Result<()> {
     ] {
         std::fs::write(folder.path().join(name).with_extension("rs"), text)?;
     }
-    assert_eq!(importers(&folder.path().join("lib.rs"), "api")?, ["direct", "indirect"]);
+    let root = folder.path().join("lib.rs");
+    let found = against_order(&root, &["other", "direct", "indirect", "api"])?;
+    assert_eq!(found, ["direct imports api", "indirect imports api"]);
+    assert_eq!(against_order(&root, &["api", "direct", "indirect"])?, ["other is not listed"]);
     Ok(())
 }

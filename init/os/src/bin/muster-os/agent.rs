@@ -3,15 +3,16 @@
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use muster_files::PRIVATE_MODE;
 use muster_os::platform;
 use muster_os::report;
-use muster_os::run::{read_text, remove_file, run as run_program, write_file};
+use muster_os::run::{read_text, reason, remove_file, run as run_program, write_file};
 use muster_os::space::keeper;
 use muster_os::status::Status;
 use muster_os::stored;
 
-use crate::console::{log, publish, show};
+use crate::console::{log, log_error, publish, show};
 use crate::facts::Observer;
 use crate::machine::{
     CONFIG_PROBLEM, INTERVAL, Machine, Report, STORAGE_PROBLEM, is_unconfigured, run_file,
@@ -23,10 +24,10 @@ use crate::{boot_entries, effects, listeners, recovery};
 /// Time for which a node tries to consent to a new admin. It needs a leader for that.
 const CONSENT_TIMEOUT: Duration = Duration::from_mins(30);
 
-pub(crate) fn run() -> Result<(), String> {
+pub(crate) fn run() -> Result<()> {
     let machine = Machine::new();
     if let Some(system) = &machine.system {
-        system.update_seed(|seed| seed.hand_overs = Some(0)).unwrap_or_else(|why| log(&why));
+        system.update_seed(|seed| seed.hand_overs = Some(0)).unwrap_or_else(log_error);
     }
     let (tcp, udp) = listeners::bind()?;
     thread::scope(|scope| {
@@ -59,7 +60,8 @@ fn follow_platform(machine: &Machine) {
         }
         let taken = offered.and_then(|text| store_user_data(machine.system.as_ref(), text));
         if let Err(why) = taken {
-            write_file(run_file(CONFIG_PROBLEM), why, PRIVATE_MODE).unwrap_or_else(|why| log(&why));
+            write_file(run_file(CONFIG_PROBLEM), reason(&why), PRIVATE_MODE)
+                .unwrap_or_else(log_error);
         }
     });
 }
@@ -99,20 +101,20 @@ fn consent_to_new_admin() {
         (stored::path(stored::NEW_ADMIN), read_text(stored::path(stored::NEW_ADMIN)));
     let rescued = stored::path(stored::RESCUED);
     let Some((key, name)) = text.split_once(' ').filter(|_| rescued.exists()) else {
-        return remove_file(path).unwrap_or_else(|why| log(&why));
+        return remove_file(path).unwrap_or_else(log_error);
     };
     let end = Instant::now() + CONSENT_TIMEOUT;
     let outcome = loop {
         sleep(5 * INTERVAL);
         match run_program("musterd", &["operator", "reset", &format!("--operator={name}"), key]) {
             Ok(_) => break "has consented to the new admin".to_owned(),
-            Err(why) if Instant::now() > end => break why,
+            Err(why) if Instant::now() > end => break reason(&why),
             Err(_) => {}
         }
     };
     log(&outcome);
     show(&outcome);
-    remove_file(rescued).and(remove_file(path)).unwrap_or_else(|why| log(&why));
+    remove_file(rescued).and(remove_file(path)).unwrap_or_else(log_error);
 }
 
 fn show_report(machine: &Machine) {

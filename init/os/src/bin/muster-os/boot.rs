@@ -4,17 +4,18 @@
 use std::fs;
 use std::path::Path;
 
+use anyhow::Result;
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
 use muster_os::paths::CONFIG;
-use muster_os::run::{mount, mounted_type, names_in, read_text, run, settle, write_file};
+use muster_os::run::{mount, mounted_type, names_in, read_text, reason, run, settle, write_file};
 use muster_os::seed::Seed;
 use muster_os::space::{StateRoom, keeper};
 use muster_os::stored::{MachineDefinition, token_id};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{encryption, entries, extensions, guard, host, platform, repair, tpm};
 
-use crate::console::{log, show};
+use crate::console::{log, log_error, show};
 use crate::machine::{
     CONFIG_PROBLEM, STORAGE_PROBLEM, is_live, is_unconfigured, now, power, read_seed, run_file,
     store, store_user_data,
@@ -25,7 +26,7 @@ const NO_TRIAL: &str = "no-trial";
 
 const JOURNALS: &str = "/var/log/journal";
 
-pub(crate) fn prepare() -> Result<(), String> {
+pub(crate) fn prepare() -> Result<()> {
     settle();
     if !entries::is_trial_boot() {
         write_file(run_file(NO_TRIAL), "", PRIVATE_MODE)?;
@@ -43,7 +44,7 @@ pub(crate) fn prepare() -> Result<(), String> {
         }
         Err(why) => {
             // For the network of a locked machine.
-            platform::prepare(&disk_seed(), false).map_or_else(|why| log(&why), drop);
+            platform::prepare(&disk_seed(), false).map_or_else(log_error, drop);
             Err((STORAGE_PROBLEM, why))
         }
     };
@@ -51,14 +52,14 @@ pub(crate) fn prepare() -> Result<(), String> {
         log(&encryption::unseal_error());
     }
     if let Err((file, why)) = outcome {
-        log(&why);
-        write_file(run_file(file), why, PRIVATE_MODE)?;
+        log(&reason(&why));
+        write_file(run_file(file), reason(&why), PRIVATE_MODE)?;
     }
-    finish_repairs().unwrap_or_else(|why| log(&why));
+    finish_repairs().unwrap_or_else(log_error);
     keep_journal();
     // Before the journal moves to the disk, and before `musterd` needs room.
     if StateRoom::read().is_some_and(StateRoom::is_low) {
-        keeper::adjust(log).unwrap_or_else(|why| log(&why));
+        keeper::adjust(log).unwrap_or_else(log_error);
     }
     let config = MachineDefinition::stored().and_then(|stored| stored.config()).ok();
     let host = config.map_or_else(|| disk_seed().host_while_locked(), |config| config.host);
@@ -71,7 +72,7 @@ fn disk_seed() -> Seed {
 }
 
 /// Carries out and ends the orders of the maintenance mode. The check was part of the mounts. A power cut repeats both.
-fn finish_repairs() -> Result<(), String> {
+fn finish_repairs() -> Result<()> {
     let Some(system) = SystemDisk::find().ok().filter(|_| !is_live()) else { return Ok(()) };
     let Seed { must_check, must_delete_images, .. } = system.seed();
     if encryption::is_locked() || !(must_check || must_delete_images) {
@@ -83,7 +84,7 @@ fn finish_repairs() -> Result<(), String> {
 }
 
 /// Completes an encryption that has begun in this boot. Nothing uses the state yet.
-fn encrypt_state(system: &SystemDisk) -> Result<(), String> {
+fn encrypt_state(system: &SystemDisk) -> Result<()> {
     if !encryption::is_state_pending() {
         return Ok(());
     }
@@ -93,10 +94,10 @@ fn encrypt_state(system: &SystemDisk) -> Result<(), String> {
         .or_else(|why| mount("tmpfs", "/var", "tmpfs", "mode=0755").and(Err(why)))
 }
 
-fn open_config(system: SystemDisk) -> Result<SystemDisk, String> {
+fn open_config(system: SystemDisk) -> Result<SystemDisk> {
     let system = system.complete()?;
     let system = system.grow().unwrap_or_else(|why| {
-        log(&format!("cannot grow the state partition: {why}"));
+        log(&format!("cannot grow the state partition: {why:#}"));
         system
     });
     if system.seed().must_erase {
@@ -108,13 +109,15 @@ fn open_config(system: SystemDisk) -> Result<SystemDisk, String> {
     system.mount_config(log).map(|()| system)
 }
 
-fn open_disk() -> Result<SystemDisk, String> {
+fn open_disk() -> Result<SystemDisk> {
     let found = SystemDisk::find()?;
     let system = open_config(found.clone());
     // A thief can write the ESP, so it is read only when the TPM unseals no more. A locked machine needs it too.
     tpm::end_unsealing()?;
     // Only upgrades and the counting of boots need it, so the node runs without.
-    found.mount_esp().unwrap_or_else(|why| log(&format!("cannot mount the EFI partition: {why}")));
+    found
+        .mount_esp()
+        .unwrap_or_else(|why| log(&format!("cannot mount the EFI partition: {why:#}")));
     let system = system?;
     system.mount_state(log)?;
     // `musterd` has left this order: daemon/src/membership/node_reset.rs.
@@ -131,17 +134,17 @@ fn open_disk() -> Result<SystemDisk, String> {
         system.mount_config(log)?;
         system.mount_state(log)?;
     }
-    guard::record_fallback(system.booted, now().into()).unwrap_or_else(|why| log(&why));
+    guard::record_fallback(system.booted, now().into()).unwrap_or_else(log_error);
     Ok(system)
 }
 
-fn erase(system: &SystemDisk) -> Result<(), String> {
+fn erase(system: &SystemDisk) -> Result<()> {
     show("Muster OS erases its state and configuration. A disk without discard may take hours.");
     system.erase()
 }
 
 /// Gives a machine without `node.yaml` that of its seed or of a volume.
-fn take_config(system: Option<&SystemDisk>) -> Result<(), String> {
+fn take_config(system: Option<&SystemDisk>) -> Result<()> {
     let seed = read_seed(system)?;
     let is_wanted = is_unconfigured(&seed);
     let user_data = platform::prepare(&seed, is_wanted && seed.node_file.is_none())?;

@@ -11,7 +11,7 @@ use muster_os::console_addresses::console_addresses;
 use muster_os::image::{DESCRIPTION, OsImage};
 use muster_os::paths::{LIVE, MONITOR};
 use muster_os::report::{Condition, Report, uptime};
-use muster_os::run::read_text;
+use muster_os::run::{read_text, reason};
 use muster_types::text::{sanitize, sanitize_lines};
 use rustix::fs::OFlags;
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
@@ -25,6 +25,11 @@ const FAILURE_HOLD: Duration = Duration::from_secs(30);
 /// Writes a line to the journal.
 pub(crate) fn log(line: &str) {
     writeln!(io::stderr(), "{line}").ok(); // there is nowhere else to report it
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is given to `unwrap_or_else`")]
+pub(crate) fn log_error(error: anyhow::Error) {
+    log(&reason(&error));
 }
 
 /// Writes a message to the serial ports and below the screen, and not to the journal.

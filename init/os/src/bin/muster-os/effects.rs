@@ -2,24 +2,24 @@
 
 use std::path::Path;
 
+use anyhow::Context as _;
 use muster_config::NodeConfig;
 use muster_files::PRIVATE_MODE;
 use muster_os::hardware::{self, Disk};
 use muster_os::maintenance::proof::machine_key;
-use muster_os::run::{Attempted as _, remove_file, run, write_file};
+use muster_os::run::{remove_file, run, write_file};
 use muster_os::seed::{self, Seed};
 use muster_os::stored::{self, MachineDefinition, is_member, token_id};
 use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, host, install};
 
-use crate::console::log;
+use crate::console::log_error;
 use crate::machine::{Machine, power, run_file};
 use crate::step::{Effect, Failure, Phase};
 
 /// Returns the phase after the effect. `upload`: the directory with an image that an operator has sent.
 pub(crate) fn perform(machine: &Machine, effect: Effect, upload: Option<&Path>) -> Phase {
-    let system =
-        || machine.system.as_ref().ok_or_else(|| "it does not run from its disk".to_owned());
+    let system = || machine.system.as_ref().context("it does not run from its disk");
     let carry_out = || -> Result<(), Failure> {
         match &effect {
             Effect::StoreName(name) => stored::write(stored::NAME, name.as_str())?,
@@ -51,31 +51,32 @@ fn install(machine: &Machine, disk: &Disk, upload: Option<&Path>) -> Result<(), 
     // Another image may be too old to reset the count.
     seed.hand_overs = upload.is_none().then_some(0);
     install::install(disk, upload, &config, &seed)
-        .map_err(|why| Failure::Lasting(format!("cannot install itself: {why}")))?;
+        .map_err(|why| Failure::Lasting(format!("cannot install itself: {why:#}")))?;
     hand_over(&disk.path)
 }
 
 fn hand_over(path: &str) -> Result<(), Failure> {
     let ask_firmware = || {
         let disk =
-            hardware::disks().into_iter().find(|disk| disk.path == path).ok_or("it is gone")?;
+            hardware::disks().into_iter().find(|disk| disk.path == path).context("it is gone")?;
         let counted = disk.partition(seed::PARTITION).and_then(|partition| {
             Seed::update(Path::new(&partition.path), |seed| {
                 seed.hand_overs = seed.hand_overs.map(|count| count.saturating_add(1));
             })
         });
-        counted.unwrap_or_else(|why| log(&why));
+        counted.unwrap_or_else(log_error);
         install::boot_next(&disk)
     };
     ask_firmware().map_err(|why| {
-        Failure::Lasting(format!("has a node on {path}; remove the medium and reboot ({why})"))
+        Failure::Lasting(format!("has a node on {path}; remove the medium and reboot ({why:#})"))
     })
 }
 
 fn start(machine: &Machine, system: &SystemDisk) -> Result<(), Failure> {
     let config = MachineDefinition::stored()?.config()?;
     stored::write(stored::NAME, config.name.as_str())?;
-    rustix::system::sethostname(config.name.as_str().as_bytes()).cannot("set the host name")?;
+    rustix::system::sethostname(config.name.as_str().as_bytes())
+        .context("cannot set the host name")?;
     machine.update_seed(|seed| dedicate(seed, &config))?;
     if machine.read_seed()?.former_token == Some(token_id(&config)) {
         stored::write(stored::JOIN_ONLY, "")?;

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, anyhow};
 use muster_config::NodeConfig;
 use muster_os::hardware::{self, Disk};
-use muster_os::run::{names_in, read_optional, read_text};
+use muster_os::run::{names_in, read_optional, read_text, reason};
 use muster_os::seed::{self, Seed};
 use muster_os::status::{StateCode, Status};
 use muster_os::stored::{MachineDefinition, hardware_name, is_member};
@@ -33,8 +34,8 @@ impl Observer {
 
     /// Reads only what the present phase needs.
     pub(crate) fn look(&mut self, machine: &Machine, progress: &Progress) -> Facts {
-        let daemon =
-            Status::of_daemon().unwrap_or_else(|why| Some(Status::new(StateCode::Failed, why)));
+        let daemon = Status::of_daemon()
+            .unwrap_or_else(|why| Some(Status::new(StateCode::Failed, reason(&why))));
         let mut facts = Facts { elapsed: self.started.elapsed(), daemon, ..Facts::default() };
         facts.space_problem = space::problem();
         if !matches!(progress.phase, Phase::Preparing | Phase::Hindered(_)) {
@@ -45,11 +46,12 @@ impl Observer {
             machine.system.as_ref().is_some_and(|system| guard::can_give_up_trial(system.booted));
         facts.storage = storage(machine);
         facts.platform = platform::waits_for();
-        facts.config = config(machine).unwrap_or_else(Config::Unusable);
+        facts.config = config(machine).unwrap_or_else(|error| Config::Unusable(reason(&error)));
         if is_live() {
             let is_usable = matches!(facts.config, Config::Usable);
             facts.medium = Some(Medium {
-                target: is_usable.then(|| target(machine, progress)),
+                target: is_usable
+                    .then(|| target(machine, progress).map_err(|error| reason(&error))),
                 // These come after the target, so they have seen every disk that it has.
                 disks_unchanged_for: self.disks_unchanged_for(),
                 node: installed_disk().map(installed_node),
@@ -71,7 +73,7 @@ impl Observer {
 }
 
 fn storage(machine: &Machine) -> Storage {
-    match read_optional(run_file(STORAGE_PROBLEM)).unwrap_or_else(Some) {
+    match read_optional(run_file(STORAGE_PROBLEM)).unwrap_or_else(|error| Some(reason(&error))) {
         why if encryption::is_locked() => {
             machine.report().name = machine.seed().name.and_then(|name| name.parse().ok());
             Storage::Locked(why.unwrap_or_default())
@@ -81,9 +83,11 @@ fn storage(machine: &Machine) -> Storage {
     }
 }
 
-fn config(machine: &Machine) -> Result<Config, String> {
-    let unreadable = |why| format!("{why}; `musterctl apply-config` replaces it");
-    let Some(definition) = MachineDefinition::read().map_err(unreadable)? else {
+fn config(machine: &Machine) -> Result<Config> {
+    let unreadable = |why| format!("{why:#}; `musterctl apply-config` replaces it");
+    let Some(definition) =
+        MachineDefinition::read().map_err(unreadable).map_err(anyhow::Error::msg)?
+    else {
         return Ok(read_optional(run_file(CONFIG_PROBLEM))?.map_or(Config::Absent, Config::Refused));
     };
     let (name, config) = (definition.name()?, definition.config()?);
@@ -121,10 +125,10 @@ fn names(config: &NodeConfig) -> Names {
     }
 }
 
-fn target(machine: &Machine, progress: &Progress) -> Result<Disk, String> {
+fn target(machine: &Machine, progress: &Progress) -> Result<Disk> {
     let config = MachineDefinition::stored()?.config()?;
     match &config.install.image {
-        Some(image) if *image != machine.version && progress.upload.is_none() => Err(format!(
+        Some(image) if *image != machine.version && progress.upload.is_none() => Err(anyhow!(
             "waits for {image} of machine.install.image, which `musterctl apply-config` sends"
         )),
         _ => install::choose_here(&config, progress.is_adopted),

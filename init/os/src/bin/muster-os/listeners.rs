@@ -4,13 +4,13 @@ use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream,
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
+use anyhow::{Context as _, Result};
 use muster_os::hardware;
 use muster_os::maintenance::PORT;
 use muster_os::maintenance::access::MachineAccess;
 use muster_os::maintenance::discovery::{self, Announcement};
 use muster_os::maintenance::messages::{MachineDescription, MaintenanceAction};
 use muster_os::maintenance::server;
-use muster_os::run::Attempted as _;
 use muster_os::stored::is_member;
 use muster_pki::identity::IdentityKey;
 use muster_pki::tls::maintenance_server_config;
@@ -24,12 +24,12 @@ use crate::{recovery, requests};
 const MAX_STRANGERS: usize = 64;
 const MAX_OF_ONE_SOURCE: usize = 4;
 
-pub(crate) fn bind() -> Result<(TcpListener, UdpSocket), String> {
+pub(crate) fn bind() -> Result<(TcpListener, UdpSocket)> {
     // The first takes both families, and fails if the kernel has no IPv6.
     let any: [SocketAddr; 2] =
         [(Ipv6Addr::UNSPECIFIED, PORT).into(), (Ipv4Addr::UNSPECIFIED, PORT).into()];
     let bound = TcpListener::bind(&any[..]).and_then(|tcp| Ok((tcp, UdpSocket::bind(&any[..])?)));
-    bound.cannot(format!("listen on port {PORT}"))
+    bound.with_context(|| format!("cannot listen on port {PORT}"))
 }
 
 pub(crate) fn announce(socket: &UdpSocket, machine: &Machine) {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Result, anyhow};
 use muster_config::NodeConfig;
 use muster_os::hardware::{self, Disk};
 use muster_os::image::is_signed;
@@ -47,7 +48,7 @@ pub(crate) fn now() -> SystemTime {
 }
 
 /// Begins a clean `reboot` or `poweroff`.
-pub(crate) fn power(action: &str) -> Result<(), String> {
+pub(crate) fn power(action: &str) -> Result<()> {
     let target = format!("{action}.target");
     run("systemctl", &["start", "--no-block", "--job-mode=replace-irreversibly", &target]).map(drop)
 }
@@ -63,27 +64,30 @@ pub(crate) fn installed_disk() -> Option<Disk> {
 }
 
 /// Refuses a configuration that this machine cannot become. A member starts anyway, and reports it.
-pub(crate) fn check_new(config: &NodeConfig) -> Result<(), String> {
+pub(crate) fn check_new(config: &NodeConfig) -> Result<()> {
     stored::check_image(config)?;
-    config.check_blanks().map_err(|error| error.in_file(stored::NODE_FILE))?;
+    config
+        .check_blanks()
+        .map_err(|error| error.in_file(stored::NODE_FILE))
+        .map_err(anyhow::Error::msg)?;
     if let Some(arguments) = config.host.kernel_args.as_deref().filter(|_| is_signed()) {
         let refusal = guard::refusal(arguments);
-        refusal.map_or(Ok(()), |why| Err(format!("machine.install.extraKernelArgs: {why}")))?;
+        refusal.map_or(Ok(()), |why| Err(anyhow!("machine.install.extraKernelArgs: {why}")))?;
     }
     let mut wanted = config.host.clone();
     if is_live() && config.install.image.is_some() {
         // They are in the image that is to be installed.
         wanted.extensions = None;
     }
-    host::foresee_problems(&wanted).into_values().next().map_or(Ok(()), Err)
+    host::foresee_problems(&wanted).into_values().next().map_or(Ok(()), |why| Err(anyhow!(why)))
 }
 
 /// Returns the seed of the system disk, or of the medium.
-pub(crate) fn read_seed(system: Option<&SystemDisk>) -> Result<Seed, String> {
+pub(crate) fn read_seed(system: Option<&SystemDisk>) -> Result<Seed> {
     system.map_or_else(|| Seed::read(&Path::new(LIVE).join("seed")), SystemDisk::read_seed)
 }
 
-fn update_seed(system: Option<&SystemDisk>, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
+fn update_seed(system: Option<&SystemDisk>, change: impl FnOnce(&mut Seed)) -> Result<()> {
     match system {
         Some(system) => system.update_seed(change),
         None => Seed::update(&Path::new(LIVE).join("seed"), change),
@@ -91,7 +95,7 @@ fn update_seed(system: Option<&SystemDisk>, change: impl FnOnce(&mut Seed)) -> R
 }
 
 /// Admits the admins of a new machine's `node.yaml`. It precedes all checks of the file, so that they can correct it.
-fn admit_admins(system: Option<&SystemDisk>, node_file: &str) -> Result<(), String> {
+fn admit_admins(system: Option<&SystemDisk>, node_file: &str) -> Result<()> {
     if is_member() {
         return Ok(());
     }
@@ -99,10 +103,7 @@ fn admit_admins(system: Option<&SystemDisk>, node_file: &str) -> Result<(), Stri
 }
 
 /// Stores a configuration, with the encryption that it asks for, or refuses that.
-pub(crate) fn store(
-    system: Option<&SystemDisk>,
-    definition: &MachineDefinition,
-) -> Result<(), String> {
+pub(crate) fn store(system: Option<&SystemDisk>, definition: &MachineDefinition) -> Result<()> {
     admit_admins(system, &definition.node_file)?;
     let keys = definition.config()?.install.recovery_keys;
     encryption::check(&keys)?;
@@ -115,11 +116,11 @@ pub(crate) fn store(
 /// Returns true if the machine takes a configuration that no operator has sent. An encrypted one never does: a thief
 /// could damage its `node.yaml`, and offer one with their own recovery key.
 pub(crate) fn is_unconfigured(seed: &Seed) -> bool {
-    MachineDefinition::read() == Ok(None) && !seed.was_erased && !encryption::is_active()
+    matches!(MachineDefinition::read(), Ok(None)) && !seed.was_erased && !encryption::is_active()
 }
 
 /// Stores a platform's user data only if the machine can become it, so that a correction is still read.
-pub(crate) fn store_user_data(system: Option<&SystemDisk>, text: String) -> Result<(), String> {
+pub(crate) fn store_user_data(system: Option<&SystemDisk>, text: String) -> Result<()> {
     admit_admins(system, &text)?;
     let definition = MachineDefinition::new(text);
     let mut config = definition.config()?;
@@ -188,11 +189,11 @@ impl Machine {
         self.read_seed().unwrap_or_default()
     }
 
-    pub(crate) fn read_seed(&self) -> Result<Seed, String> {
+    pub(crate) fn read_seed(&self) -> Result<Seed> {
         read_seed(self.system.as_ref())
     }
 
-    pub(crate) fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<(), String> {
+    pub(crate) fn update_seed(&self, change: impl FnOnce(&mut Seed)) -> Result<()> {
         update_seed(self.system.as_ref(), change)
     }
 }

@@ -17,23 +17,24 @@ mod step;
 use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::{Result, anyhow};
 use muster_boot::OTHER_IMAGE;
 use muster_config::DEFAULT_STATE_DIR;
 use muster_os::paths::is_muster_os;
-use muster_os::run::read_text;
+use muster_os::run::{read_text, reason};
 use muster_os::status::{StateCode, Status};
 use muster_os::stored::MachineDefinition;
 use muster_os::system_disk::SystemDisk;
 use muster_os::{guard, host};
 
-use self::console::log;
+use self::console::{log, log_error};
 use self::machine::{GUARDED, power, run_file};
 
 const MAX_REASON_LINES: usize = 10;
 
 fn main() -> ExitCode {
     let result = match std::env::args().nth(1).as_deref() {
-        _ if !is_muster_os() => Err("this machine does not run Muster OS".to_owned()),
+        _ if !is_muster_os() => Err(anyhow!("this machine does not run Muster OS")),
         Some("boot") => boot::prepare(),
         Some("run") => agent::run(),
         Some("link") => links::configure(),
@@ -43,13 +44,13 @@ fn main() -> ExitCode {
         Some("poweroff") if Path::new(DEFAULT_STATE_DIR).join("reset").exists() => power("reboot"),
         Some("poweroff") => go_down("poweroff"),
         Some("prepare" | "apply" | "status") => {
-            Err("Muster OS is upgraded by `musterctl upgrade --image`".to_owned())
+            Err(anyhow!("Muster OS is upgraded by `musterctl upgrade --image`"))
         }
-        _ => Err("usage: muster-os boot | run | link | stopped | reboot | poweroff".to_owned()),
+        _ => Err(anyhow!("usage: muster-os boot | run | link | stopped | reboot | poweroff")),
     };
     result.map_or_else(
         |why| {
-            log(&why);
+            log(&reason(&why));
             ExitCode::FAILURE
         },
         |()| ExitCode::SUCCESS,
@@ -57,17 +58,17 @@ fn main() -> ExitCode {
 }
 
 /// Writes the boot entries first: the agent may not have seen the newest kernel arguments yet.
-fn go_down(action: &str) -> Result<(), String> {
+fn go_down(action: &str) -> Result<()> {
     if run_file(GUARDED).exists() {
         SystemDisk::find()
             .and_then(|system| guard::synchronize(system.booted, guard::wanted_arguments(), false))
-            .unwrap_or_else(|why| log(&why));
+            .unwrap_or_else(log_error);
     }
     power(action)
 }
 
 /// Runs after each end of musterd.service.
-fn on_stopped() -> Result<(), String> {
+fn on_stopped() -> Result<()> {
     let status = std::env::var("EXIT_STATUS").unwrap_or_default();
     if status == OTHER_IMAGE.to_string() {
         // If the entries cannot be written, a reboot would only lead here again.

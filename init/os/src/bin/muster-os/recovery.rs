@@ -3,6 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use muster_os::maintenance::access::{DiskAccess, OpenDisk};
 use muster_os::run::read_text;
 use muster_os::stored::{self, MachineDefinition};
@@ -31,7 +32,7 @@ pub(crate) fn keep_current(system: &SystemDisk) {
             {
                 Ok(()) => known = present,
                 Err(why) => {
-                    log(&format!("cannot prepare the recovery of the disk: {why}"));
+                    log(&format!("cannot prepare the recovery of the disk: {why:#}"));
                     sleep(RETRY);
                 }
             }
@@ -40,7 +41,7 @@ pub(crate) fn keep_current(system: &SystemDisk) {
     }
 }
 
-fn update(system: &SystemDisk, definition: &MachineDefinition, name: &str) -> Result<(), String> {
+fn update(system: &SystemDisk, definition: &MachineDefinition, name: &str) -> Result<()> {
     let config = definition.config()?;
     system.update_seed(|seed| {
         (seed.interfaces, seed.extensions) = (config.host.interfaces, config.host.extensions);
@@ -68,9 +69,9 @@ pub(crate) fn disk_access(machine: &Machine) -> DiskAccess {
 }
 
 /// Seals the disk again, and returns the words for the admin.
-pub(crate) fn unlock(machine: &Machine, passphrase: &str) -> Result<String, String> {
+pub(crate) fn unlock(machine: &Machine, passphrase: &str) -> Result<String> {
     let system = machine.system.as_ref().filter(|_| encryption::is_locked());
-    let system = system.ok_or(
+    let system = system.context(
         "it does not run from a locked disk; `musterctl os reboot` starts the installed node",
     )?;
     encryption::seal_again(system.config_partition()?, passphrase)?;

@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
 use muster_os::disk_wipe::wipe_disk;
@@ -13,13 +14,13 @@ use muster_os::maintenance::clearance::{ActionEffect, ActionRecord, Clearance};
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_os::paths::{GOING_DOWN, STATUS};
 use muster_os::repair::RepairAction;
-use muster_os::run::{Attempted as _, mount, remove_file, run, write_file};
+use muster_os::run::{mount, remove_file, run, write_file};
 use muster_os::stored::{self, MachineDefinition, is_member};
 use muster_os::system_disk::CONFIG_PARTITION;
 use muster_os::{backup, encryption, image, install};
 use muster_types::UnixMillis;
 
-use crate::console::log;
+use crate::console::log_error;
 use crate::effects::perform;
 use crate::machine::{
     Machine, Progress, STORAGE_PROBLEM, check_new, installed_disk, is_live, member_config, now,
@@ -44,7 +45,7 @@ struct Request {
 
 impl Request {
     /// Has the cluster audit an action on a member. One that stops the node gets the disruption slot, until the socket closes.
-    fn clear(&self, effect: ActionEffect) -> Result<Option<UnixStream>, String> {
+    fn clear(&self, effect: ActionEffect) -> Result<Option<UnixStream>> {
         // An unusable state may be that of a member.
         if !is_member() && !run_file(STORAGE_PROBLEM).exists() {
             return Ok(None);
@@ -55,21 +56,21 @@ impl Request {
         let (clearance, socket) = record.ask();
         match clearance {
             Clearance::Recorded => {}
-            Clearance::Unrecorded => record.defer().unwrap_or_else(|why| log(&why)),
-            Clearance::Refused(why) => return Err(format!("nothing was changed: {why}")),
+            Clearance::Unrecorded => record.defer().unwrap_or_else(log_error),
+            Clearance::Refused(why) => bail!("nothing was changed: {why}"),
         }
         Ok(socket)
     }
 
     /// Stops `musterd` with the cluster's consent.
-    fn take_down(&self, effect: ActionEffect) -> Result<(), String> {
+    fn take_down(&self, effect: ActionEffect) -> Result<()> {
         let _slot = self.clear(effect)?;
         stop_daemon(effect)
     }
 }
 
 /// Before a reboot, `musterd` stops the pods first.
-fn stop_daemon(effect: ActionEffect) -> Result<(), String> {
+fn stop_daemon(effect: ActionEffect) -> Result<()> {
     if effect >= ActionEffect::Reboots {
         write_file(GOING_DOWN, "", PRIVATE_MODE)?;
     }
@@ -83,7 +84,7 @@ pub(crate) fn carry_out(
     action: MaintenanceAction,
     caller: Caller,
     transfer: &mut dyn Transfer,
-) -> Result<String, String> {
+) -> Result<String> {
     let (mut progress, request) =
         (machine.progress(), Request { action: format!("{action:?}"), caller });
     // Anybody may send that.
@@ -131,7 +132,7 @@ pub(crate) fn carry_out(
             if fingerprint.is_some() && matches!(progress.phase, Phase::Failed(_)) {
                 progress.phase = Phase::Preparing;
             }
-            serde_json::to_string_pretty(&wipe).cannot("encode the reply")
+            serde_json::to_string_pretty(&wipe).context("cannot encode the reply")
         }
         MaintenanceAction::Unblock => unblock(&mut progress, &request),
         MaintenanceAction::Backup { snapshot } => {
@@ -152,12 +153,11 @@ pub(crate) fn carry_out(
     }
 }
 
-fn wipe(machine: &Machine, progress: &mut Progress, request: &Request) -> Result<String, String> {
+fn wipe(machine: &Machine, progress: &mut Progress, request: &Request) -> Result<String> {
     if machine.system.is_none() {
-        return Err(
+        bail!(
             "it does not run from its disk; to replace what is there, apply a configuration with \
                     machine.install.wipe: true"
-                .to_owned(),
         );
     }
     // An unusable state may be that of a member.
@@ -179,7 +179,7 @@ fn repair(
     progress: &mut Progress,
     request: &Request,
     action: &RepairAction,
-) -> Result<String, String> {
+) -> Result<String> {
     let _slot = request.clear(match action.reboot_reason() {
         Some(_) => ActionEffect::Reboots,
         None if action.changes_machine() => ActionEffect::Changes,
@@ -193,10 +193,10 @@ fn repair(
     Ok(outcome)
 }
 
-fn unblock(progress: &mut Progress, request: &Request) -> Result<String, String> {
+fn unblock(progress: &mut Progress, request: &Request) -> Result<String> {
     let markers = ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
     if !markers.iter().any(|marker| marker.exists()) {
-        return Err("it is neither fenced nor held back for its newer data".to_owned());
+        bail!("it is neither fenced nor held back for its newer data");
     }
     request.clear(ActionEffect::Changes)?;
     markers.iter().try_for_each(remove_file)?;
@@ -204,16 +204,16 @@ fn unblock(progress: &mut Progress, request: &Request) -> Result<String, String>
     Ok("starts its node".to_owned())
 }
 
-fn journal(previous: bool) -> Result<String, String> {
+fn journal(previous: bool) -> Result<String> {
     let boot = if previous { "--boot=-1" } else { "--boot=0" };
     let text = run("journalctl", &["--no-pager", "--output=short-iso", "--lines=2000", boot])?;
     Ok(text[text.ceil_char_boundary(text.len().saturating_sub(MAX_LOG))..].to_owned())
 }
 
 /// Writes the key and the name of a new admin to the installed node. Returns the path of its disk.
-fn leave_new_admin(admin: &str, passphrase: Option<&str>) -> Result<String, String> {
+fn leave_new_admin(admin: &str, passphrase: Option<&str>) -> Result<String> {
     let disk = installed_disk()
-        .ok_or("it has no installed node; boot the rescue medium on a control-plane machine")?;
+        .context("it has no installed node; boot the rescue medium on a control-plane machine")?;
     let device = encryption::open_installed(&disk.partition(CONFIG_PARTITION)?.path, passphrase)?;
     mount(&device, INSTALLED_CONFIG, "ext4", "nodev,nosuid,noexec")?;
     let write = |file, text| write_file(Path::new(INSTALLED_CONFIG).join(file), text, PRIVATE_MODE);
@@ -223,11 +223,11 @@ fn leave_new_admin(admin: &str, passphrase: Option<&str>) -> Result<String, Stri
 }
 
 /// A stored file that cannot be read has nothing to lose, and a wrong new one is refused later.
-fn check_removals(node_file: &str) -> Result<(), String> {
+fn check_removals(node_file: &str) -> Result<()> {
     let wanted = MachineDefinition::new(node_file.to_owned());
     let removals = MachineDefinition::stored().and_then(|stored| stored.removals(&wanted)).ok();
     match removals.filter(|paths| !paths.is_empty()) {
-        Some(paths) => Err(format!(
+        Some(paths) => Err(anyhow!(
             "the file removes {}; nothing was changed. To remove that, repeat this with --yes",
             paths.join(", ")
         )),
@@ -236,12 +236,14 @@ fn check_removals(node_file: &str) -> Result<(), String> {
 }
 
 /// Checks all that can be known before anything is written. Returns what the machine will do.
-fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<String, String> {
+fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<String> {
     if run_file(STORAGE_PROBLEM).exists() {
-        return Err("its state is unusable; `musterctl os fsck` repairs it, and `musterctl os wipe` erases it".to_owned());
+        bail!(
+            "its state is unusable; `musterctl os fsck` repairs it, and `musterctl os wipe` erases it"
+        );
     }
     if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
-        return Err("it is about to reboot".to_owned());
+        bail!("it is about to reboot");
     }
     let config = definition.config()?;
     check_new(&config)?;
@@ -259,21 +261,16 @@ fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<St
     })
 }
 
-fn receive_image(
-    files: &[(String, u64)],
-    upload: &mut dyn Transfer,
-) -> Result<std::path::PathBuf, String> {
-    fs::create_dir_all(UPLOAD).cannot("keep the image")?;
+fn receive_image(files: &[(String, u64)], upload: &mut dyn Transfer) -> Result<std::path::PathBuf> {
+    fs::create_dir_all(UPLOAD).context("cannot keep the image")?;
     for (name, size) in files {
         if !is_live() || !image::FILES.contains(&name.as_str()) {
-            return Err(
-                "it takes an image only for its installation; use `musterctl upgrade`".to_owned()
-            );
+            bail!("it takes an image only for its installation; use `musterctl upgrade`");
         }
         let file = File::create(Path::new(UPLOAD).join(name));
         let copied = file.and_then(|mut file| io::copy(&mut (&mut *upload).take(*size), &mut file));
-        if copied.cannot("keep the image in memory")? != *size {
-            return Err("the image is incomplete".to_owned());
+        if copied.context("cannot keep the image in memory")? != *size {
+            bail!("the image is incomplete");
         }
     }
     Ok(UPLOAD.into())

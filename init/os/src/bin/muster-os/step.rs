@@ -6,6 +6,7 @@ mod tests;
 use std::time::Duration;
 
 use muster_os::hardware::Disk;
+use muster_os::run::reason;
 use muster_os::status::{StateCode, Status};
 use muster_types::NodeName;
 
@@ -141,9 +142,9 @@ pub(crate) enum Failure {
     Lasting(String),
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self::Passing(why)
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Passing(reason(&error))
     }
 }
 

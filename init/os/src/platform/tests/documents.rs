@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
+use anyhow::Result;
 use muster_config::{HostConfig, MAX_BYTES};
 
 use super::fixtures::{
@@ -17,11 +18,11 @@ use crate::platform::vmware::{self, GuestInfo};
 use crate::platform::{firewall, hetzner, network_config, nocloud, openstack, user_data, volume};
 use crate::stored::PlatformFacts;
 
-fn decode(bytes: impl Into<Vec<u8>>) -> Result<String, String> {
+fn decode(bytes: impl Into<Vec<u8>>) -> Result<String> {
     user_data::decode(Platform::NoCloud, Some(bytes.into()))
 }
 
-fn convert(text: &str) -> Result<HostConfig, String> {
+fn convert(text: &str) -> Result<HostConfig> {
     network_config::convert(&document::parse("it", text.as_bytes())?, &links())
 }
 
@@ -104,7 +105,10 @@ fn a_base_address_is_an_ip_address_that_the_firewall_names() {
         "http://10.0.0.1/a",
         "http://10.0.0.1:0",
     ] {
-        assert!(wrong.parse::<MetadataUrl>().unwrap_err().contains("such as http://"), "{wrong}");
+        assert!(
+            format!("{:#}", wrong.parse::<MetadataUrl>().unwrap_err()).contains("such as http://"),
+            "{wrong}"
+        );
     }
 }
 
@@ -148,7 +152,10 @@ fn wrong_user_data_is_named_and_not_repeated() {
         ((0..5).fold(NODE_FILE.into(), |bytes: Vec<u8>, _| gzip(bytes)), "more than 4 times"),
     ] {
         let why = decode(bytes).unwrap_err();
-        assert!(why.contains(reason) && !why.contains("SECRET"), "{why}");
+        assert!(
+            format!("{why:#}").contains(reason) && !format!("{why:#}").contains("SECRET"),
+            "{why}"
+        );
     }
 }
 
@@ -162,7 +169,7 @@ fn both_versions_of_proxmox_give_the_same_network() {
     );
     assert_eq!(config.nameservers, Some(vec![[10, 0, 0, 2].into()]));
     assert_eq!(config.search_domains, Some(vec!["lab.example".to_owned()]));
-    assert_eq!(convert(&format!("\u{feff}{}", PROXMOX_V2.replace('\n', "\r\n"))), Ok(config));
+    assert_eq!(convert(&format!("\u{feff}{}", PROXMOX_V2.replace('\n', "\r\n"))).unwrap(), config);
 }
 
 #[test]
@@ -177,12 +184,13 @@ fn an_interface_is_found_by_its_name_or_as_the_only_one() {
         first_link(&named),
         "MTUBytes=1400 [Network] DHCP=ipv4 IPv6AcceptRA=yes [Route] Gateway=10.0.0.1 Metric=5 GatewayOnLink=yes"
     );
-    assert_eq!(convert(&text("a: {mtu: 1400, match: {name: 'ens18*'}")).as_ref(), Ok(&named));
+    assert_eq!(convert(&text("a: {mtu: 1400, match: {name: 'ens18*'}")).unwrap(), named);
     let other = document::parse("it", text("eth0: {mtu: 1400").as_bytes()).unwrap();
-    assert_eq!(network_config::convert(&other, &links()[..1]), Ok(named));
+    assert_eq!(network_config::convert(&other, &links()[..1]).unwrap(), named);
     assert!(
         network_config::convert(&other, &links())
             .unwrap_err()
+            .to_string()
             .contains("exactly one interface \"eth0\"")
     );
 }
@@ -201,9 +209,12 @@ fn a_network_that_cannot_be_made_is_named() {
         ("'fd00::1'", "[", "neither YAML nor JSON in line"),
     ] {
         let why = convert(&PROXMOX_V1.replace(from, to)).unwrap_err();
-        assert!(why.contains(reason), "{why}");
+        assert!(format!("{why:#}").contains(reason), "{why}");
     }
-    assert!(convert("{version: 2, vlans: {a: {id: 7}}}").unwrap_err().contains("has vlans"));
+    assert!(
+        format!("{:#}", convert("{version: 2, vlans: {a: {id: 7}}}").unwrap_err())
+            .contains("has vlans")
+    );
 }
 
 #[test]
@@ -240,14 +251,17 @@ fn a_volume_needs_no_metadata_and_what_kubernetes_refuses_is_left_out() {
     for text in
         ["", "# none\n", "instance-id: 1", "{local-hostname: localhost, zone: 'a,b=c', region: -a}"]
     {
-        assert_eq!(facts(text), Ok(PlatformFacts::default()), "{text}");
+        assert_eq!(facts(text).unwrap(), PlatformFacts::default(), "{text}");
     }
     let named = facts("local-hostname: Node_1.lab\nregion: 1").unwrap();
     assert_eq!(
         (named.hostname.unwrap().as_str(), &*named.labels["topology.kubernetes.io/region"]),
         ("node-1", "1")
     );
-    assert_eq!(facts("node-1").unwrap_err(), "meta-data is not a mapping of keys to values");
+    assert_eq!(
+        facts("node-1").unwrap_err().to_string(),
+        "meta-data is not a mapping of keys to values"
+    );
 }
 
 #[test]
@@ -258,6 +272,7 @@ fn a_link_on_a_volume_is_not_followed() {
     assert!(
         volume::read_file(directory.path(), "user-data")
             .unwrap_err()
+            .to_string()
             .contains("not a regular file")
     );
 }
@@ -272,8 +287,11 @@ fn node_yaml_comes_before_the_platform_and_a_member_keeps_its_network() {
         (own.nameservers.clone(), facts("a").network.interfaces)
     );
 
-    let broken = document::facts("b", ["", "b", ""], Err("it has bonds".to_owned()));
-    assert!(broken.clone().under(own.clone(), false).unwrap_err().contains("bonds; correct it"));
+    let broken = document::facts("b", ["", "b", ""], Err(anyhow::anyhow!("it has bonds")));
+    assert!(
+        format!("{:#}", broken.clone().under(own.clone(), false).unwrap_err())
+            .contains("bonds; correct it")
+    );
     assert!(
         broken.clone().under(HostConfig { interfaces: Some(Vec::new()), ..own }, false).is_ok()
     );
@@ -296,23 +314,23 @@ fn guestinfo_is_read_and_its_user_data_is_erased() {
     let path = |name: &str| directory.path().join(name);
     let info = GuestInfo { program: path("rpctool").display().to_string() };
     let facts = || vmware::facts(&|key| info.get(key), &links());
-    assert!(facts().unwrap_err().contains("cannot read guestinfo.metadata"));
+    assert!(format!("{:#}", facts().unwrap_err()).contains("cannot read guestinfo.metadata"));
     fs::write(path("rpctool"), RPCTOOL).unwrap();
     fs::set_permissions(path("rpctool"), fs::Permissions::from_mode(0o700)).unwrap();
-    assert_eq!(facts(), Ok(PlatformFacts::default()));
+    assert_eq!(facts().unwrap(), PlatformFacts::default());
 
     let encoded =
         format!("local-hostname: a\nnetwork: {}", String::from_utf8(base64(PROXMOX_V2)).unwrap());
     let nested = format!("local-hostname: a\nnetwork:\n  {}", PROXMOX_V2.replace('\n', "\n  "));
     for metadata in [base64(gzip(encoded)), nested.into_bytes()] {
         fs::write(path("guestinfo.metadata"), metadata).unwrap();
-        assert_eq!(facts(), Ok(document::facts("a", [""; 3], convert(PROXMOX_V2))));
+        assert_eq!(facts().unwrap(), document::facts("a", [""; 3], convert(PROXMOX_V2)));
     }
     fs::write(path(vmware::USER_DATA), base64(gzip(NODE_FILE))).unwrap();
     fs::write(path("locked"), "").unwrap();
-    assert!(info.erase_user_data().unwrap_err().contains("Permission denied"));
+    assert!(format!("{:#}", info.erase_user_data().unwrap_err()).contains("Permission denied"));
     assert_eq!(decode(info.get(vmware::USER_DATA).unwrap().unwrap()).unwrap(), NODE_FILE);
     fs::remove_file(path("locked")).unwrap();
     info.erase_user_data().unwrap();
-    assert_eq!(info.get(vmware::USER_DATA), Ok(None));
+    assert_eq!(info.get(vmware::USER_DATA).unwrap(), None);
 }

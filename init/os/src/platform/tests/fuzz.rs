@@ -17,7 +17,7 @@ fn platform_user_data() {
     target("platform_user_data").seeds(seeds).memory(4 << 20, 8).run(|bytes| {
         user_data::decode(Platform::Aws, Some(bytes.to_vec())).map_or_else(refused, |text| {
             assert!(text.len() <= MAX_BYTES);
-            assert_eq!(user_data::decode(Platform::Aws, Some(base64(&text))), Ok(text));
+            assert_eq!(user_data::decode(Platform::Aws, Some(base64(&text))).unwrap(), text);
             Accepted
         })
     });

@@ -68,7 +68,10 @@ fn missing_and_oversized_user_data_are_named_and_leave_the_facts() {
             stand_in.instance().user_data = None;
             stand_in.instance().fault = fault.map(|fault| ("user", fault));
             let round = service.poll(true, &links());
-            assert!(round.user_data.unwrap().unwrap_err().contains(reason), "{fault:?}");
+            assert!(
+                format!("{:#}", round.user_data.unwrap().unwrap_err()).contains(reason),
+                "{fault:?}"
+            );
             assert!(round.facts.unwrap().is_ok() && service.is_done());
         }
     }
@@ -88,7 +91,10 @@ fn a_service_that_fails_is_asked_again() {
             stand_in.instance().fault = Some(("", fault));
             let round = service.poll(true, &links());
             assert!(round.problems().concat().contains(reason), "{:?}", round.problems());
-            assert!(round.user_data.unwrap().unwrap_err().contains(reason) && !service.is_done());
+            assert!(
+                format!("{:#}", round.user_data.unwrap().unwrap_err()).contains(reason)
+                    && !service.is_done()
+            );
             stand_in.instance().fault = None;
             assert!(service.poll(true, &links()).facts.unwrap().is_ok() && service.is_done());
             assert!(!stand_in.instance().requests.concat().contains("/moved"));
@@ -112,7 +118,7 @@ fn a_reply_that_trickles_ends_at_the_time_limit() {
         service.client = HttpClient::new(stand_in.url, Duration::from_millis(200));
         stand_in.instance().fault = Some(("user", Fault::Slow));
         let why = service.poll(true, &links()).user_data.unwrap().unwrap_err();
-        assert!(why.contains("timeout"), "{why}");
+        assert!(format!("{why:#}").contains("timeout"), "{why}");
     }
 }
 
@@ -120,7 +126,10 @@ fn a_reply_that_trickles_ends_at_the_time_limit() {
 fn aws_is_never_asked_without_a_token() {
     let (stand_in, mut service) = start(Platform::Aws);
     stand_in.instance().fault = Some(("token", Fault::Status(403)));
-    assert!(service.poll(true, &links()).user_data.unwrap().unwrap_err().contains("403"));
+    assert!(
+        format!("{:#}", service.poll(true, &links()).user_data.unwrap().unwrap_err())
+            .contains("403")
+    );
     assert_eq!(stand_in.instance().requests, ["PUT /latest/api/token"]);
 }
 
@@ -130,8 +139,8 @@ fn azure_gets_one_report_whatever_else_fails() {
     stand_in.instance().fault = Some(("health", Fault::Status(410)));
     assert!(service.poll(false, &links()).report.unwrap().is_err() && !service.is_done());
     stand_in.instance().fault = Some(("metadata", Fault::Status(500)));
-    assert_eq!(service.poll(true, &links()).report, Some(Ok(())));
-    assert_eq!(service.poll(true, &links()).report, None);
+    service.poll(true, &links()).report.unwrap().unwrap();
+    assert!(service.poll(true, &links()).report.is_none());
     let [report] = &stand_in.instance().reports.clone()[..] else { panic!("not one report") };
     let report = roxmltree::Document::parse(report).unwrap();
     let texts = report.descendants().filter(roxmltree::Node::is_text);
