@@ -7,7 +7,6 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export KUBERNETES_MIRROR=file://$work/mirror KUBERNETES_SHA512=
 PATH=$(realpath "${MUSTER_BIN:-target/debug}"):$PATH
-export XDG_CACHE_HOME=$work/cache
 pins=deploy/kubernetes/kubernetes.sha512 script=deploy/kubernetes/download.sh
 mapfile -t programs < <(grep -Po '^programs=\(\K[^)]+' $script | xargs -n1 | sed '$a kubeadm' | LC_ALL=C sort)
 architecture=$(dpkg --print-architecture)

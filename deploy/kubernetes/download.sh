@@ -27,7 +27,7 @@ fi
   "pinned: $(awk -v key="$architecture" '$2 == key { print $1 }' "$pins" | xargs)" \
   "try: set KUBERNETES_SHA512 to that of $archive in the changelog of Kubernetes"
 IFS=,
-musterctl components fetch "$work/bin" --only "${programs[*]}" --from /dev/stdin >/dev/null <<YAML
+XDG_CACHE_HOME=$work/cache musterctl components fetch "$work/bin" --only "${programs[*]}" --from /dev/stdin >/dev/null <<YAML
 - name: kubernetes
   version: "$version"
   license: Apache-2.0

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use muster_messages::operator::{Check, HealthReply};
 use muster_types::limits::MAX_MEMBERS;
+use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -246,11 +247,14 @@ pub(crate) struct HealthView {
 
 impl From<HealthReply> for HealthView {
     fn from(reply: HealthReply) -> Self {
+        // Version 0.1.0 sends only the words.
+        let is_incomplete =
+            reply.incomplete || reply.checks.iter().any(|check| check.detail.contains(NOT_ASKED));
         let checks: Vec<_> = reply.checks.into_iter().map(ConditionView::from).collect();
         // An empty list proves nothing, so it counts as unhealthy.
         let healthy = !checks.is_empty() && checks.iter().all(|check| check.passed);
         let failure_tolerance = reply.failure_tolerance.map(FailureToleranceView::from);
-        Self { healthy, checks, failure_tolerance, is_incomplete: reply.incomplete }
+        Self { healthy, checks, failure_tolerance, is_incomplete }
     }
 }
 

@@ -59,7 +59,14 @@ pub(super) fn unapplied_config(
 }
 
 pub(super) fn other_version(node: &wire::NodeStatusReply) -> Option<String> {
-    (node.version != VERSION).then(|| format!("{} runs {}, not {VERSION}", node.name, node.version))
+    // 20faab8c has the version of 6b7d5842, but does not name its architecture.
+    let advice = if node.architecture.is_empty() {
+        "; it is too old for this cluster, so upgrade it now"
+    } else {
+        ""
+    };
+    (node.version != VERSION)
+        .then(|| format!("{} runs {}, not {VERSION}{advice}", node.name, node.version))
 }
 
 /// Lists the nodes of each release, if there are several. Two releases may have the same `musterd`.

@@ -265,11 +265,7 @@ impl RolloutObserver {
         let request = CheckHealthRequest {
             planned: running.and_then(|rollout| rollout_orders::for_waiting(state, rollout, node)),
         };
-        let has_action = request.planned.as_ref().is_some_and(|order| order.action.is_some());
-        let mut health = self.check_health(node, request).await?;
-        if has_action && !health.is_prepared && unprepared(&health).is_none() {
-            "its musterd is too old for this rollout".clone_into(&mut health.refusal);
-        }
+        let health = self.check_health(node, request).await?;
         Ok(Answer { health, disrupted: None })
     }
 

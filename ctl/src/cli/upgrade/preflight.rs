@@ -48,7 +48,7 @@ impl CommandError for PreflightError {
     }
 }
 
-/// Returns the one architecture of the nodes. Older ones do not name theirs.
+/// Returns the one architecture of the nodes.
 pub(super) fn architecture(
     nodes: &[NodeStatusReply],
     given: Option<Architecture>,
