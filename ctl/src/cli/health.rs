@@ -312,6 +312,7 @@ mod tests {
 
     fn reply(passed: bool) -> HealthReply {
         let check = |name: &str, passed, detail: &str| Check {
+            id: name.to_owned(),
             name: name.to_owned(),
             passed,
             detail: detail.to_owned(),

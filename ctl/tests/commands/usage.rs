@@ -138,7 +138,7 @@ fn the_standard_input_is_checked_like_a_file() {
         format!("machine:\n  sysctls:\n    vm.a: 1\n{}    vm.b: 2\n", "#\n".repeat(128 << 10));
     for (input, expected) in [
         (long.as_bytes(), "the standard input is too large"),
-        (b"\xff\xfem\0", "the standard input: it is not UTF-8"),
+        (b"caf\xe9", "the standard input: line 1 is not UTF-8"),
     ] {
         std::fs::write(user.path("input"), input).unwrap();
         for command in ["patch", "apply"] {

@@ -200,7 +200,7 @@ mod tests {
             {
                 (Ok(disk), Ok(path)) => assert_eq!(disk.path, path),
                 (Err(why), Err(words)) => {
-                    assert!(format!("{why:#}").contains(words), "{name}: {why}")
+                    assert!(format!("{why:#}").contains(words), "{name}: {why}");
                 }
                 (outcome, _) => panic!("{name}: {outcome:?}"),
             }

@@ -189,23 +189,23 @@ mod tests {
         tokio::time::advance(throttle::MAX_DELAY).await;
         // Only the newest view is left to send.
         let last = watcher.next().now_or_never().flatten().unwrap();
-        assert_eq!(last.members.len(), 103);
+        assert_eq!(last.index, replica.index.0);
         tokio::time::advance(throttle::MAX_DELAY).await;
         replica.done(Command::Admit(admit(104, Role::Worker)));
         states.send_replace(Arc::new(replica.state.clone()));
         let view = watcher.next().now_or_never().flatten().unwrap();
-        assert_eq!((view.members.len(), view.index), (104, replica.index.0));
+        assert_eq!((view.members.len(), view.index), (1, replica.index.0));
         // The next join is sent later, a new watcher sees it, and a removal is sent at once.
         replica.done(Command::Admit(admit(105, Role::Worker)));
         states.send_replace(Arc::new(replica.state.clone()));
         assert!(watcher.next().now_or_never().is_none());
         let mut late = Watcher::new(seen, cache);
         assert_eq!(late.next().await.unwrap().members.len(), 105);
-        assert_eq!(watcher.next().await.unwrap().members.len(), 105);
+        assert_eq!(watcher.next().await.unwrap().members.len(), 1);
         replica.done(Command::Remove(RemoveMember::new(id(105), by(ADMIN))));
         states.send_replace(Arc::new(replica.state.clone()));
         let view = watcher.next().now_or_never().flatten().unwrap();
-        assert_eq!((view.members.len(), view.removed.len()), (104, 1));
+        assert_eq!((view.members.len(), view.departed.len()), (0, 1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -242,7 +242,7 @@ mod tests {
             Watcher::new(seen.clone(), Arc::clone(&cache)).next().await.unwrap();
             assert!(early.next().now_or_never().is_none());
         }
-        assert_eq!(early.next().await.unwrap().members.len(), 13);
+        assert_eq!(early.next().await.unwrap().members.len(), 10);
     }
 
     #[tokio::test(start_paused = true)]

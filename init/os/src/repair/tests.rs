@@ -53,9 +53,9 @@ fn a_deletion_follows_no_link() {
     {
         state.delete(path, None).unwrap_err();
     }
-    assert_eq!(state.delete("/var/mnt/data", Some(Instant::now())).unwrap(), true);
+    assert!(state.delete("/var/mnt/data", Some(Instant::now())).unwrap());
     for path in ["/var/mnt/data/", "/var/mnt/file"] {
-        assert_eq!(state.delete(path, None).unwrap(), false);
+        assert!(!state.delete(path, None).unwrap());
     }
     assert!(names_in(root.join("mnt")).is_empty() && root.join("lib/muster/raft/vote").exists());
 }
@@ -79,7 +79,7 @@ fn a_tree_of_any_depth_is_measured_and_deleted() {
     }
     drop(directory);
     assert_eq!(state.measure("/var/d", None).unwrap().entries[0].files, 5_000);
-    assert_eq!(state.delete("/var/d", None).unwrap(), false);
+    assert!(!state.delete("/var/d", None).unwrap());
     assert!(names_in(root.path()).is_empty());
 }
 
@@ -101,13 +101,13 @@ fn the_report_names_what_has_many_bytes_or_many_files() {
 fn open_logs_are_emptied_and_no_other_file_through_them() {
     let root = tempfile::tempdir().unwrap();
     let (root, state) = (root.path(), StateFiles(root.path()));
-    assert_eq!(state.empty_logs(None).unwrap(), false);
+    assert!(!state.empty_logs(None).unwrap());
     for path in ["log/pods/p/c/0.log", "log/pods/p/c/0.log.1.gz", "db"] {
         write(root, path, 9);
     }
     fs::hard_link(root.join("db"), root.join("log/pods/hard.log")).unwrap();
     symlink("../../db", root.join("log/pods/soft.log")).unwrap();
-    assert_eq!(state.empty_logs(None).unwrap(), false);
+    assert!(!state.empty_logs(None).unwrap());
     assert_eq!(names_in(root.join("log/pods/p/c")), ["0.log"]);
     let size = |path| root.join(path).metadata().unwrap().len();
     assert_eq!((size("log/pods/p/c/0.log"), size("db")), (0, 9));
