@@ -314,7 +314,7 @@ impl LabCluster {
         more: &[&str],
     ) -> Result<()> {
         let node = self.node(name);
-        if node.version == DaemonVersion::Previous {
+        if matches!(node.version, DaemonVersion::Previous | DaemonVersion::Second) {
             self.remove_window(config)?;
         }
         let plain = |program: PathBuf| match &self.machines {
