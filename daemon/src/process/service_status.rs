@@ -1,13 +1,12 @@
 //! The status line of the systemd service (`sd_notify(3)`). `systemctl status` shows it, and `musterd install` follows it.
 
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::{env, fmt, io};
+use std::{env, fmt};
 
 use muster_os::paths::is_muster_os;
 use muster_os::status::{StateCode, Status};
 use muster_types::text::sanitize;
+
+use super::systemd::notify;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
@@ -44,17 +43,7 @@ impl ServiceStatus {
             };
             return Status::new(code, self.to_string()).publish().is_ok();
         }
-        let send = || {
-            let name = env::var_os(SOCKET).ok_or(io::ErrorKind::NotFound)?;
-            let address = match name.as_bytes().strip_prefix(b"@") {
-                Some(name) => SocketAddr::from_abstract_name(name),
-                None => SocketAddr::from_pathname(&name),
-            };
-            let socket = UnixDatagram::unbound()?;
-            socket.set_nonblocking(true)?;
-            socket.send_to_addr(format!("STATUS={self}").as_bytes(), &address?)
-        };
-        send().is_ok()
+        notify(&format!("STATUS={self}")).is_ok()
     }
 
     pub(crate) fn read(line: &str) -> Option<Self> {

@@ -1,4 +1,4 @@
-//! What `musterd` asks and tells systemd while it stops.
+//! What `musterd` asks and tells systemd.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::process::fatal::FatalError;
+use crate::process::service_status::ServiceStatus;
 use crate::status::StatusWriter;
 
 /// Interval of the attempts to bind a busy port. An attempt costs two system calls.
@@ -38,7 +39,10 @@ pub async fn open_endpoint(
             Err(error @ BindError::InUse(_)) => chain(&error),
             Err(error) => return Err(FatalError::start("open the QUIC endpoint", error)),
         };
-        busy.on_busy(&error).await;
+        if busy.on_busy(&error).await {
+            let condition = format!("UDP {}, which is held by {}", busy.address, busy.holder);
+            ServiceStatus::Outside(condition).publish();
+        }
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -145,8 +149,10 @@ impl BusyPort {
         Self { protocol, address, holder: String::new(), intervals: LogIntervals::default() }
     }
 
-    async fn on_busy(&mut self, error: &str) {
-        if self.intervals.is_due(Instant::now()) {
+    /// Returns true if it has looked up the holder again.
+    async fn on_busy(&mut self, error: &str) -> bool {
+        let is_due = self.intervals.is_due(Instant::now());
+        if is_due {
             let (protocol, address, show) =
                 (self.protocol, self.address, show_command(self.address));
             let lookup = tokio::task::spawn_blocking(move || holder_of(protocol, address));
@@ -156,6 +162,7 @@ impl BusyPort {
                 "port in use; waiting until it is free"
             );
         }
+        is_due
     }
 
     fn on_bound(&self) {

@@ -23,7 +23,8 @@ const REMOVAL_DELAY: Duration = Duration::from_mins(10);
 /// Time for which the list of disks must not change before an unattended installation. Disks behind an HBA come late.
 const DISKS_STABLE: Duration = Duration::from_secs(15);
 
-/// Time after which a member that is not ready opens its maintenance mode. It may be out of its cluster's reach.
+/// Time after which a member that is not ready opens its maintenance mode. It may be out of its cluster's reach,
+/// or its `musterd` may hang before it speaks.
 const UNREADY_LIMIT: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub(crate) enum Phase {
     Hindered(String),
     /// Only another configuration can help.
     Failed(String),
-    /// `musterd` is started. It has been a member without being ready since this time of the run.
+    /// `musterd` is started. It has been silent, or a member without being ready, since this time of the run.
     Started {
         unready_since: Option<Duration>,
     },
@@ -183,14 +184,11 @@ fn rebooting(why: &str) -> Status {
 
 fn follow_daemon(unready_since: Option<Duration>, facts: &Facts) -> Step {
     let status = facts.daemon.clone().unwrap_or_else(|| Status::new(StateCode::Starting, "starts"));
-    let unready_since =
-        (status.code == StateCode::Joined).then(|| unready_since.unwrap_or(facts.elapsed));
-    let is_in_maintenance = match status.code {
-        StateCode::Ready | StateCode::Starting | StateCode::Rebooting => false,
-        StateCode::Joined => {
-            unready_since.is_some_and(|since| facts.elapsed > since + UNREADY_LIMIT)
-        }
-        _ => true,
+    let unready_since = matches!(status.code, StateCode::Starting | StateCode::Joined)
+        .then(|| unready_since.unwrap_or(facts.elapsed));
+    let is_in_maintenance = match unready_since {
+        Some(since) => facts.elapsed > since + UNREADY_LIMIT,
+        None => !matches!(status.code, StateCode::Ready | StateCode::Rebooting),
     };
     let phase = Phase::Started { unready_since };
     match &facts.space_problem {

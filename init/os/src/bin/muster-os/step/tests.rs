@@ -157,6 +157,8 @@ fn the_code_of_the_daemon_decides_the_maintenance_mode_and_its_words_do_not() {
         (15, Some(Ready), false),
         (16, Some(Joined), false),
         (17, Some(Stopped), true),
+        (18, None, false),
+        (29, None, true),
     ] {
         let daemon = code.map(|code| Status::new(code, "has stopped"));
         let facts = Facts { daemon, elapsed: minutes * MINUTE, ..Facts::default() };
