@@ -15,6 +15,7 @@ use musterd::pki::operator_reset;
 use musterd::process::allocator;
 use musterd::process::core_dump;
 use musterd::process::fatal::FatalError;
+use musterd::process::heartbeat;
 use musterd::process::log_output::LogOutput;
 use musterd::process::open_files;
 use musterd::process::restart::CurrentExecutable;
@@ -199,6 +200,8 @@ fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
         .enable_all()
         .build()
         .map_err(FatalError::Runtime)?;
+    // On a worker thread, like the tasks that it vouches for.
+    runtime.spawn(heartbeat::run());
     let result = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).map_err(FatalError::Runtime)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(FatalError::Runtime)?;

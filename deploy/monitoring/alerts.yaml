@@ -9,6 +9,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no Raft leader."
           description: "Run `musterctl status`."
+      - alert: MusterEtcdNoQuorum
+        expr: max without (instance) (muster_condition{state="failed",condition="etcd-quorum"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "etcd has no quorum."
+          description: "Run `musterctl status`."
+      - alert: MusterEtcdAlarm
+        expr: max without (instance) (muster_condition{state="failed",condition="etcd-alarms"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "etcd has an alarm, and refuses writes."
+          description: "Run `musterctl etcd alarms`."
+      - alert: MusterSpaceLow
+        expr: max without (instance, state) (muster_condition{state=~"warning|failed",condition=~"disk-space|etcd-quota"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk or etcd is nearly full ({{ $labels.condition }})."
+          description: "Run `musterctl health`."
       - alert: MusterMemberDown
         expr: max without (instance) (muster_member_down) == 1
         for: 1m
@@ -31,7 +51,7 @@ groups:
           summary: "{{ $labels.instance }} is not ready."
           description: "Run `musterctl status`."
       - alert: MusterConditionFailed
-        expr: max without (instance) (muster_condition{state="failed",condition!~"raft-quorum|members-reachable"}) == 1
+        expr: max without (instance) (muster_condition{state="failed",condition!~"raft-quorum|members-reachable|etcd-quorum|etcd-alarms"}) == 1
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -273,6 +273,9 @@ impl Render for Inventory {
                  serving.",
             ));
         }
+        if plan.etcd_source.is_some() {
+            lines.push("To back up etcd first: musterctl etcd snapshot FILE".to_owned());
+        }
         lines.push(format!("To recover: musterctl recover --confirm {}", plan.code));
         lines.join("\n")
     }

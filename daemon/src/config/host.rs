@@ -99,12 +99,16 @@ impl HostSettings {
             }
             None => None,
         };
-        let result = self.try_out(wanted).await;
-        // After a failure the node may still be cut off, so its hold is left to expire.
-        if let (Some(hold), Ok(())) = (hold, &result) {
-            hold.leave().await;
-        }
-        result
+        OwnHold::during(hold, async {
+            let result = self.try_out(wanted).await;
+            if result.is_err() && changes_network {
+                // The way back changes the network too. `converge` reports its failure.
+                blocking(apply_stored).await.ok();
+                sleep(SETTLE).await;
+            }
+            result
+        })
+        .await
     }
 
     async fn try_out(&self, wanted: MachineDefinition) -> Result<(), String> {

@@ -8,4 +8,5 @@ pub mod registries;
 pub mod settings;
 pub mod source;
 pub mod trial;
+pub(crate) mod voters;
 pub mod worker_file;

@@ -1,13 +1,16 @@
-//! The disruption slot for what a control-plane node does to itself: a trial of other network settings, or a maintenance action.
+//! The disruption slot for what a control-plane node does to itself: a trial of other network settings, the restart of a
+//! unit, or a maintenance action.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_state::Command;
 use muster_state::command::{AuditActor, SlotChange, TakeSlot};
-use muster_state::rollout::{HOLD_TIMEOUT, HoldPhase, SlotOperation};
+use muster_state::rollout::{HOLD_TIMEOUT, HoldPhase, SlotOperation, maintenance_obstacle};
+use muster_state::{Command, CommandRefusal, RefusalKind};
 use muster_types::error::chain;
 use tokio::time::{Instant, sleep};
 
+use super::voters;
 use crate::raft::RaftGroup;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,6 +38,11 @@ impl OwnHold {
         loop {
             let allowed = group.catch_up().await.map(|state| state.may_disrupt(take.claim()));
             let outcome = match allowed {
+                Ok(Ok(()))
+                    if let Some(why) = Box::pin(lost_majority(&group, &take.operation)).await =>
+                {
+                    Ok(Err(CommandRefusal::new(RefusalKind::QuorumAtRisk, why)))
+                }
                 Ok(Ok(())) => {
                     let command = Command::ChangeSlot(SlotChange::Take(take.clone()));
                     group.propose(command).await.map(|outcome| outcome.into_result().map(drop))
@@ -62,7 +70,7 @@ impl OwnHold {
     }
 
     /// Keeps the slot for as long as it is polled. A hold expires, so each is replaced by a new one in time.
-    pub(crate) async fn keep(mut self) {
+    pub(crate) async fn keep(&mut self) -> Infallible {
         loop {
             sleep(HOLD_TIMEOUT / 3).await;
             let next = TakeSlot { nonce: rand::random(), ..self.take.clone() };
@@ -81,9 +89,30 @@ impl OwnHold {
         self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
     }
 
-    /// Ends the trial. The node keeps the slot until its etcd answers.
-    pub(crate) async fn leave(self) {
+    /// Keeps the slot, if there is one, during `work`, and then until the unit answers.
+    pub(crate) async fn during<T>(hold: Option<Self>, work: impl Future<Output = T>) -> T {
+        let Some(mut hold) = hold else { return work.await };
+        let result = tokio::select! {
+            result = work => result,
+            never = hold.keep() => match never {},
+        };
+        hold.leave().await;
+        result
+    }
+
+    async fn leave(self) {
         let change = SlotChange::Advance { nonce: self.take.nonce, phase: HoldPhase::Returning };
         self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
+    }
+}
+
+/// Returns the reason why the others cannot do without this node while it tries another network.
+async fn lost_majority(group: &RaftGroup, operation: &SlotOperation) -> Option<String> {
+    if *operation != SlotOperation::ChangeNetwork {
+        return None;
+    }
+    match voters::observe(group).await {
+        Ok(evidence) => maintenance_obstacle(&group.state(), &evidence, &group.me(), false),
+        Err(error) => Some(format!("the other voters cannot be asked: {}", chain(&error))),
     }
 }

@@ -74,7 +74,7 @@ impl SettingsController {
                     Err(why) => unreadable = Some(why),
                 }
             }
-            let of_host = self.converge_host(last_read.as_deref(), &mut status);
+            let of_host = Box::pin(self.converge_host(last_read.as_deref(), &mut status));
             let Some(host_problems) = stop.run_until_cancelled(of_host).await else { return };
             status.secret_files = self.scrub_worker_file().await;
             let now = clock::now_millis();

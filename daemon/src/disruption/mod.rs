@@ -10,6 +10,7 @@ mod left_releases;
 pub mod order;
 pub mod participant;
 mod reboot;
+pub mod reprieve;
 mod retry;
 mod skipped_release;
 mod stages;

@@ -1,6 +1,6 @@
 //! This node's part in a rollout: its health, and the disruptions that are ordered.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_boot::BootPhase;
@@ -10,6 +10,7 @@ use muster_messages::operator::BootStatus;
 use tokio::sync::watch;
 
 use super::call_flag::CallFlag;
+use super::job::Attempt;
 use super::order::{Order, OrderKind};
 use super::{DisruptionExecutor, DisruptionProgress};
 use crate::process::clock;
@@ -27,6 +28,27 @@ pub struct Participant {
     pub releases: NodeReleases,
     pub executor: DisruptionExecutor,
     pub(crate) call_flag: CallFlag,
+    preparation: LastAnswer<DisruptionProgress>,
+    disruption: LastAnswer<DisruptReply>,
+}
+
+/// The last answer to the leader, for callers that only look.
+#[derive(Debug)]
+struct LastAnswer<T>(Mutex<Option<(Attempt, T)>>);
+
+impl<T: Clone> LastAnswer<T> {
+    const fn none() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    fn keep(&self, attempt: Attempt, answer: &T) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((attempt, answer.clone()));
+    }
+
+    fn to(&self, attempt: Attempt) -> Option<T> {
+        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().filter(|(of, _)| *of == attempt).map(|(_, answer)| answer.clone())
+    }
 }
 
 impl Participant {
@@ -35,7 +57,9 @@ impl Participant {
         let releases = NodeReleases::new(&node.paths.state_dir);
         let (executor, restart) =
             DisruptionExecutor::new(Arc::clone(&node.paths), releases.clone());
-        (Self { node, releases, executor, call_flag: CallFlag::default() }, restart)
+        let (call_flag, preparation, disruption) =
+            (CallFlag::default(), LastAnswer::none(), LastAnswer::none());
+        (Self { node, releases, executor, call_flag, preparation, disruption }, restart)
     }
 
     /// Returns this node's health.
@@ -58,13 +82,9 @@ impl Participant {
         let mut health = self.health();
         self.call_flag.show_in(&mut health);
         if let Some(planned) = request.planned.as_ref().map(Order::from) {
-            match self.executor.prepare(&planned, &self.node.status).await {
-                DisruptionProgress::Working | DisruptionProgress::Cancelled => {
-                    health.is_preparing = true;
-                }
-                DisruptionProgress::Failed(why) => health.refusal = why,
-                DisruptionProgress::Done => health.is_prepared = true,
-            }
+            let progress = self.executor.prepare(&planned, &self.node.status).await;
+            self.preparation.keep(planned.attempt, &progress);
+            show_preparation(progress, &mut health);
             if let OrderKind::Upgrade(switch) = &planned.kind {
                 health.denial =
                     self.executor.upgrades.failure_of(switch.release).await.unwrap_or_default();
@@ -119,6 +139,24 @@ impl Participant {
         let is_ready = self.node.waiting_for().is_none();
         let reply =
             self.executor.disrupt(&order, &self.node.status, &self.node.orders, is_ready).await;
+        self.disruption.keep(order.attempt, &reply);
+        self.with_health(&order, reply).await
+    }
+
+    /// Returns the last answer to an order, or to its plan, with the present health. Begins nothing.
+    pub async fn recall(&self, request: &DisruptRequest) -> DisruptReply {
+        let order = Order::from(request);
+        if let Some(reply) = self.disruption.to(order.attempt) {
+            return self.with_health(&order, reply).await;
+        }
+        let mut health = self.stable_health(&CheckHealthRequest::default()).await;
+        if let Some(progress) = self.preparation.to(order.attempt) {
+            show_preparation(progress, &mut health);
+        }
+        DisruptReply { health: Some(health), ..DisruptReply::default() }
+    }
+
+    async fn with_health(&self, order: &Order, reply: DisruptReply) -> DisruptReply {
         let mut health = self.health();
         if let OrderKind::Rotate { machine_authorities } = &order.kind
             && health.waiting_for.is_empty()
@@ -136,5 +174,13 @@ impl Participant {
     fn has_authorities(&self, expected: &[Vec<u8>]) -> bool {
         let own = self.node.trust.borrow().credentials.clone();
         own.is_some_and(|own| own.bundle().to_der() == expected && !own.is_superseded(clock::now()))
+    }
+}
+
+fn show_preparation(progress: DisruptionProgress, health: &mut CheckHealthReply) {
+    match progress {
+        DisruptionProgress::Working | DisruptionProgress::Cancelled => health.is_preparing = true,
+        DisruptionProgress::Failed(why) => health.refusal = why,
+        DisruptionProgress::Done => health.is_prepared = true,
     }
 }

@@ -8,7 +8,7 @@ use std::env::consts::ARCH;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, TryLockError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -101,6 +101,8 @@ pub struct NodeUpgrader {
 /// The steps of an installation. Another voter may fail during the copy, so the switch needs a later order.
 #[derive(Debug, Default)]
 struct InstallSteps {
+    /// Held from a look at the slots until its result is on the disk and its restart is ordered.
+    decision: Mutex<()>,
     copy: Job,
     permission: DrainLatch,
     switch: Job,
@@ -186,9 +188,6 @@ impl NodeUpgrader {
         order: UpgradeOrder,
         readiness: TrialReadiness,
     ) -> DisruptionProgress {
-        if *self.restart.borrow() {
-            return DisruptionProgress::Working;
-        }
         let (this, copy) = (self.clone(), order.clone());
         let looked =
             spawn_blocking(move || this.decide_and_record(&this.slots()?, &copy, readiness));
@@ -210,6 +209,11 @@ impl NodeUpgrader {
         order: &UpgradeOrder,
         readiness: TrialReadiness,
     ) -> Result<Action> {
+        // An order is repeated while an earlier repetition still waits for the disk, and would find half of its work.
+        let turn = self.steps.decision.try_lock();
+        if matches!(turn, Err(TryLockError::WouldBlock)) || *self.restart.borrow() {
+            return Ok(Action::Report(DisruptionProgress::Working));
+        }
         let status = slots.status()?;
         let path = self.paths.state_dir.join(SECOND_START);
         let attempt = encode_second_start(order.attempt);

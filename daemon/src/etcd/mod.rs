@@ -2,6 +2,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod comparison;
+pub(crate) mod database_file;
 mod learner;
 pub(crate) mod live_restore;
 pub(crate) mod member_status;

@@ -32,8 +32,8 @@ use crate::process::version::VERSION;
 use crate::process::{clock, clock_control};
 use crate::status::readiness::{unit_reason, waiting_for};
 use crate::status::{
-    ConfigStatus, LocalNode, NodeLifecycleStage, NodeStatus, OtherClusterContact, PublishedUnit,
-    ReleaseStatus, SnapshotStatus, UnitCertificate,
+    ConfigStatus, LocalNode, NodeLifecycleStage, NodeStatus, OtherClusterContact, PartStatus,
+    PublishedUnit, ReleaseStatus, SnapshotStatus, UnitCertificate,
 };
 
 /// Interval at which the status of the systemd service is compared. People read it.
@@ -106,8 +106,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         telemetry,
         ..
     } = inputs.node;
-    config.problems.extend(kubernetes.floating_problems());
-    config.problems.extend(kubernetes.manifests);
+    let parts = kubernetes.config_parts(config.version);
     let has_old_logins = kubernetes.started_logins.is_some_and(|old| old != config.registry_logins);
     let has_old_network =
         kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
@@ -150,7 +149,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         port_probes: Vec::new(),
         traffic_probes: None,
         copied_identities: copied,
-        config: Some(config_message(own.name.to_string(), config, outdated, &own.blanks)),
+        config: Some(config_message(own.name.to_string(), config, parts, outdated, &own.blanks)),
         releases: releases.into_iter().map(release_message).collect(),
         snapshots: snapshots.map(snapshots_message),
         etcd_rejection: etcd_rejection.unwrap_or_default(),
@@ -207,10 +206,21 @@ fn snapshots_message(status: SnapshotStatus) -> wire::SavedSnapshots {
 fn config_message(
     node: String,
     mut status: ConfigStatus,
+    parts: impl Iterator<Item = PartStatus>,
     mut outdated_units: Vec<String>,
     blanks: &[ConfigProblem],
 ) -> wire::NodeConfigStatus {
     status.problems.append(&mut status.refused);
+    let mut pending = Vec::new();
+    for part in parts {
+        status.problems.extend(part.failed);
+        pending.extend(part.pending.into_iter().map(|(path, message)| wire::ConfigProblem {
+            path,
+            message,
+            harmless: false,
+            pending: true,
+        }));
+    }
     for unit in &outdated_units {
         status.problems.insert(
             unit.clone(),
@@ -230,7 +240,7 @@ fn config_message(
         version: status.version.0,
         digest: status.digest,
         outdated_units,
-        problems: agreed::problem_messages(status.problems, status.ineffective),
+        problems: [agreed::problem_messages(status.problems, status.ineffective), pending].concat(),
         drift: status.drift.into_iter().map(drift).collect(),
         unreachable: String::new(),
         node_file_blanks: blanks.map(|blank| format!("{}: {}", blank.line, blank.path)).collect(),

@@ -54,8 +54,12 @@ pub(super) fn unapplied_config(
     if let Some(disk) = config.problems.iter().find(|one| one.path.starts_with(PROBLEM_PATH)) {
         return Some(format!("{}: {}: {}", node.name, disk.path, disk.message));
     }
-    let problems = config.problems.len();
-    (problems > 0).then(|| format!("{} has {}", node.name, counted(problems, "problem")))
+    let problems = config.problems.iter().filter(|one| !one.harmless && !one.pending).count();
+    if problems > 0 {
+        return Some(format!("{} has {}", node.name, counted(problems, "problem")));
+    }
+    let pending = config.problems.iter().find(|one| one.pending)?;
+    Some(format!("{}: {}: {}", node.name, pending.path, pending.message))
 }
 
 pub(super) fn other_version(node: &wire::NodeStatusReply) -> Option<String> {

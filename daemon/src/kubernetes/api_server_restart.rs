@@ -12,10 +12,12 @@ use muster_state::ClusterState;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::rollout::SlotClaim;
 use muster_types::UnixMillis;
+use muster_types::kubernetes::API_SERVER;
 use muster_units::units::etcd;
 use tokio::time::sleep;
 use tracing::info;
 
+use super::own_restart;
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
 use crate::status::{StatusReader, StatusWriter};
@@ -124,18 +126,10 @@ async fn renew_certificate(server: &SupervisedUnit, status: &StatusReader) {
         let rank = group.state().control_plane_ids().range(..group.me()).count();
         if is_due(started, rank, clock::now()) {
             sleep(STAGGER * u32::try_from(rank).unwrap_or_default()).await;
-            let state = group.state();
-            // An earlier disruption goes first. The next check is soon enough.
-            if state.may_disrupt(SlotClaim::Rollout { node: group.me() }).is_err()
-                || !server
-                    .running_since()
-                    .is_some_and(|started| is_due(started, rank, clock::now()))
-            {
-                continue;
-            }
-            info!("restarting the API server to renew its loopback certificate");
-            if server.supervisor.restart().await.is_err() {
-                return;
+            if server.running_since().is_some_and(|started| is_due(started, rank, clock::now())) {
+                info!("restarting the API server to renew its loopback certificate");
+                // If another disruption goes first, the next check is soon enough.
+                own_restart::in_slot(server, API_SERVER, status).await;
             }
         }
     }

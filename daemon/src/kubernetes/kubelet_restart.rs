@@ -1,5 +1,5 @@
 //! The restart of a kubelet that does not reload its server certificate. The node asks for a rollout. If none comes
-//! in time, it restarts kubelet by itself, which needs no other node.
+//! in time, it restarts kubelet by itself. That needs no quorum.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -7,10 +7,12 @@ use std::time::{Duration, SystemTime};
 use muster_kubernetes::units::SupervisedUnit;
 use muster_messages::node::RequestSlotRequest;
 use muster_pki::leaf::LeafCertificate;
+use muster_types::kubernetes::KUBELET;
 use muster_types::text::sanitize;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::own_restart;
 use crate::disruption::participant::Participant;
 use crate::process::clock;
 use crate::process::clock_steps::{BackoffStart, POLL_INTERVAL};
@@ -23,7 +25,7 @@ const MAX_INTERVAL: Duration = Duration::from_mins(10);
 /// Time limit for a request. One that hangs must not hold back the restart without a rollout.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Runs until it is dropped, or the supervisor has ended.
+/// Runs until it is dropped.
 pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<Participant>) {
     let mut interval = INTERVAL;
     let mut last_check = BackoffStart::new(clock::now_millis());
@@ -50,9 +52,7 @@ pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<Participant>) {
             }
         } else {
             warn!("restarting kubelet without a rollout: its certificate cannot wait");
-            if kubelet.supervisor.restart().await.is_err() {
-                return;
-            }
+            own_restart::in_slot(kubelet, KUBELET, &own.node.status).await;
         }
     }
 }

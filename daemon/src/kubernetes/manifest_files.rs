@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use muster_config::{Manifest, ManifestSource, split_manifest};
@@ -21,13 +21,14 @@ pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
     let mut origins = BTreeMap::new();
     for Manifest { setting, source } in manifests {
         let objects = objects(source, uploads).unwrap_or_else(|why| {
-            loaded.problems.insert(setting.clone(), why);
+            let is_unfetched = matches!(source, ManifestSource::Upload(digest) if fetched(digest, uploads).is_none());
+            loaded.problems.add(setting, why, is_unfetched);
             Vec::new()
         });
         for object in objects {
             if let Some(first) = origins.get(&object.name) {
                 let why = format!("{} is in {first} already", object.name);
-                loaded.problems.insert(setting.clone(), why);
+                loaded.problems.add(setting, why, false);
             } else {
                 origins.insert(object.name.clone(), setting);
                 loaded.objects.push((setting.clone(), object));
@@ -45,8 +46,7 @@ pub(crate) fn objects(
     match source {
         ManifestSource::Inline(text) => split_manifest(text),
         ManifestSource::Upload(digest) => {
-            let stored = digest.parse().ok().and_then(|digest| uploads.get(&digest));
-            let path = stored.and_then(|stored| stored.objects().ok()).ok_or(
+            let path = fetched(digest, uploads).ok_or(
                 "this node has not fetched it yet; if that lasts, repeat `musterctl config upload`",
             )?;
             split(&read(&path).map_err(|error| format!("cannot read it: {error}"))?)
@@ -64,6 +64,10 @@ pub(crate) fn objects(
             split(&bytes)
         }
     }
+}
+
+fn fetched(digest: &str, uploads: &ReleaseStore) -> Option<PathBuf> {
+    uploads.get(&digest.parse().ok()?)?.objects().ok()
 }
 
 fn split(file: &[u8]) -> Result<Vec<ManifestObject>, String> {
@@ -110,7 +114,10 @@ mod tests {
             ],
             &ReleaseStore::new("/nowhere".into(), 0),
         );
-        assert_eq!((objects.len(), problems.len()), (1, 4));
-        assert!(problems.iter().all(|(setting, why)| why.contains(setting)), "{problems:?}");
+        assert_eq!((objects.len(), problems.lasting.len(), problems.passing.len()), (1, 3, 1));
+        assert!(
+            problems.lasting.iter().all(|(setting, why)| why.contains(setting)),
+            "{problems:?}"
+        );
     }
 }

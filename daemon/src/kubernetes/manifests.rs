@@ -1,22 +1,21 @@
 //! Applies the manifests of the configuration while this node leads. The other control-plane nodes check their files,
 //! so that an operator learns of a missing one before it is needed.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_kubernetes::api::KubernetesApiClient;
-use muster_kubernetes::manifests::{ALL_MANIFESTS, Manifests, reconcile};
+use muster_kubernetes::manifests::{ALL_MANIFESTS, ManifestProblems, Manifests, reconcile};
 use muster_state::ClusterState;
 use muster_types::ConfigVersion;
 use muster_types::error::chain;
 use muster_units::releases::ReleaseStore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::config::agreed;
 use crate::kubernetes::manifest_files;
 use crate::raft::RaftGroup;
-use crate::status::StatusWriter;
+use crate::status::{PartStatus, StatusWriter};
 
 /// Delay after the first pass with a problem. It grows by half each time, up to the second value.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -25,7 +24,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// Interval of a pass without problems.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 
-type Problems = BTreeMap<String, String>;
+/// Time for which a problem that may pass counts as pending. Then the manifest has failed, and is still tried.
+const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Runs until it is dropped.
 pub(super) async fn run(
@@ -38,31 +38,39 @@ pub(super) async fn run(
     let (mut last, mut delay) = (None, FIRST_RETRY_DELAY);
     // A cluster without manifests has no problem with them while its API is away.
     let mut has_any = false;
+    let mut failing_since = None;
     loop {
         let (version, leader) = (group.state().config_version(), metrics.borrow().current_leader);
         let manifests = load(&group, uploads.clone()).await;
         has_any |= !manifests.objects.is_empty();
         if last.replace((version, leader)) != Some((version, leader)) {
-            delay = FIRST_RETRY_DELAY;
+            (delay, failing_since) = (FIRST_RETRY_DELAY, None);
+            let mut problems = manifests.problems.clone();
             if has_any && group.is_leader() {
-                status.set_manifest_problems(for_all("are being applied".to_owned()));
+                problems.add(ALL_MANIFESTS, "are being applied".to_owned(), true);
             }
+            status.set_manifests(judge(version, problems, Duration::ZERO));
         }
         let result = tokio::select! {
             result = pass(&group, &mut client, &manifests, version) => result,
             Ok(()) = async { metrics.wait_for(|now| now.current_leader != leader).await.map(drop) } => continue,
         };
-        let is_done = result.as_ref().is_ok_and(Problems::is_empty);
+        let is_done = result.as_ref().is_ok_and(ManifestProblems::is_empty);
         has_any &= !is_done || !manifests.objects.is_empty();
+        // While the API is away, nothing is known about the manifests.
+        let is_failing = result.is_ok() && !is_done;
+        failing_since = is_failing.then(|| failing_since.unwrap_or_else(Instant::now));
         let problems = result.unwrap_or_else(|why| {
             let mut problems = manifests.problems;
             if has_any {
-                problems.extend(for_all(format!("are not applied: {why}")));
+                problems.add(ALL_MANIFESTS, format!("are not applied: {why}"), true);
             }
             problems
         });
-        if status.set_manifest_problems(problems.clone()) {
-            for (manifest, reason) in problems {
+        let part =
+            judge(version, problems, failing_since.map_or(Duration::ZERO, |at| at.elapsed()));
+        if status.set_manifests(part.clone()) {
+            for (manifest, reason) in part.failed.into_iter().chain(part.pending) {
                 warn!(manifest, reason, "a manifest is not applied");
             }
         }
@@ -75,8 +83,13 @@ pub(super) async fn run(
     }
 }
 
-fn for_all(problem: String) -> Problems {
-    [(ALL_MANIFESTS.to_owned(), problem)].into()
+/// Returns the state of manifests that have had problems for this time.
+fn judge(version: ConfigVersion, problems: ManifestProblems, failing_for: Duration) -> PartStatus {
+    let ManifestProblems { passing: mut pending, lasting: mut failed } = problems;
+    if failing_for > PATIENCE {
+        failed.append(&mut pending);
+    }
+    PartStatus { version, pending, failed }
 }
 
 /// Reads the manifests of this node's state.
@@ -84,7 +97,11 @@ async fn load(group: &RaftGroup, uploads: ReleaseStore) -> Manifests {
     let state = group.state();
     let read = move || Ok(manifest_files::load(&agreed::of_state(&state)?.manifests(), &uploads));
     let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
-    read.unwrap_or_else(|why: String| Manifests { objects: Vec::new(), problems: for_all(why) })
+    read.unwrap_or_else(|why: String| {
+        let mut none = Manifests::default();
+        none.problems.add(ALL_MANIFESTS, why, false);
+        none
+    })
 }
 
 /// Applies the manifests of a version, if this node leads.
@@ -93,7 +110,7 @@ async fn pass(
     client: &mut KubernetesApiClient,
     manifests: &Manifests,
     version: ConfigVersion,
-) -> Result<Problems, String> {
+) -> Result<ManifestProblems, String> {
     if !group.is_leader() {
         return Ok(manifests.problems.clone());
     }

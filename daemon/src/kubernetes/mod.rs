@@ -14,8 +14,10 @@ mod metadata_filter;
 mod network;
 mod network_policy;
 mod nodes;
+mod own_restart;
 mod pod_network;
 pub(crate) mod policy_pods;
+mod registration;
 mod revoked;
 mod saved_spec;
 mod secondary_address;
@@ -396,6 +398,7 @@ impl KubernetesController {
                     _ = controller.run(&unit) => {}
                     () = unit.monitor(&nodes) => {}
                     () = Box::pin(kubelet_restart::run(&unit, &participant)), if name.as_str() == KUBELET => {}
+                    () = Box::pin(registration::run(&unit, &nodes, &participant.node)), if name.as_str() == KUBELET => {}
                     () = Box::pin(api_server_restart::run(&unit, &status)), if name.as_str() == API_SERVER => {}
                 }
             });

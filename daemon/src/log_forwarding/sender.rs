@@ -26,7 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Age of a UDP socket at which the name is resolved again. A server that has moved may refuse nothing.
 const MAX_UDP_AGE: Duration = Duration::from_mins(5);
 
-/// Idle time after which TCP asks if the server is still there.
+/// Idle time after which TCP asks if the server is still there. Also the time limit for the server to acknowledge a line:
+/// Linux would repeat it for 15 minutes.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Largest payload of a datagram, in bytes.
@@ -55,7 +56,10 @@ async fn send_on_new_socket(to: &LogEndpoint, queue: &LineQueue) -> io::Result<(
     while to.transport == LogTransport::Tcp || opened.elapsed() < MAX_UDP_AGE {
         let line = tokio::select! {
             biased;
-            _ = socket.failure() => None,
+            error = socket.failure() => match error.kind() {
+                io::ErrorKind::TimedOut => return Err(error),
+                _ => None,
+            },
             line = next_line(queue, to.transport) => Some(line),
         };
         let Some(line) = line else {
@@ -96,7 +100,11 @@ impl LogSocket {
     async fn connect(to: &LogEndpoint) -> io::Result<Self> {
         if to.transport == LogTransport::Tcp {
             let stream = TcpStream::connect(to.address.as_str()).await?;
-            SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
+            let options = SockRef::from(&stream);
+            options.set_tcp_keepalive(
+                &TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(TIMEOUT),
+            )?;
+            options.set_tcp_user_timeout(Some(KEEP_ALIVE))?;
             return Ok(Self::Tcp(stream));
         }
         // IPv4 first: no handshake shows which address of a name has the server.

@@ -40,7 +40,10 @@ impl Collector for NodeCollector {
         let Some(group) = &status.group else { return Ok(()) };
         let state = group.state();
         let inputs = local_inputs::gather(&state, group, &liveness, &self.own.status);
-        control_plane::conditions(out, &conditions::evaluate(&inputs, InputCost::Local))?;
+        let mut checks = conditions::evaluate(&inputs, InputCost::Local);
+        let surveyed = status.telemetry.surveyed.iter();
+        checks.extend(surveyed.filter(|check| !conditions::is_local(&check.id)).cloned());
+        control_plane::conditions(out, &checks)?;
         control_plane::down_members(out, &inputs)?;
         control_plane::raft(out, group)?;
         control_plane::authorities(out, &state)?;

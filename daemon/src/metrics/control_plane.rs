@@ -28,11 +28,7 @@ pub(super) fn conditions(out: &mut MetricWriter<'_>, checks: &[wire::Check]) -> 
             ([("condition", check.id.as_str()), ("state", state)], u64::from(holds))
         })
     });
-    out.gauges(
-        "muster_condition",
-        "1 for the state of a condition that needs no call to another node.",
-        samples,
-    )
+    out.gauges("muster_condition", "1 for the state of a condition of `musterctl health`.", samples)
 }
 
 pub(super) fn down_members(out: &mut MetricWriter<'_>, inputs: &HealthInputs<'_>) -> fmt::Result {

@@ -107,10 +107,11 @@ pub(super) fn config(
         "Newest version that the node knows of.",
         current.unwrap_or(applied),
     )?;
-    let problems = reply.config.as_ref().map_or(0, |config| config.problems.len());
+    let problems = reply.config.iter().flat_map(|config| &config.problems);
+    let problems = problems.filter(|problem| !problem.harmless).count();
     out.gauge(
         "muster_config_problems",
-        "Settings that `musterctl config status` reports for the node.",
+        "Settings that are pending on the node, or have failed.",
         problems,
     )
 }

@@ -6,6 +6,7 @@ pub(crate) mod clock_control;
 pub(crate) mod clock_steps;
 pub mod core_dump;
 pub mod fatal;
+pub mod heartbeat;
 pub mod log_output;
 pub mod open_files;
 pub mod restart;

@@ -27,8 +27,8 @@ use tracing::warn;
 use crate::audit::{deferred, events};
 use crate::config::host::blocking;
 use crate::config::own_hold::OwnHold;
+use crate::config::voters;
 use crate::disruption::participant::Participant;
-use crate::rollout::observer::RolloutObserver;
 use crate::status::LocalNode;
 use crate::status::readiness::DAMAGE_ADVICE;
 
@@ -120,9 +120,9 @@ async fn answer(own: &Arc<Participant>, socket: UnixStream) -> std::io::Result<(
         )
         .await?;
     // This process is stopped next, after its pods. The leader frees the hold once the node's etcd answers again.
-    if let Some(hold) = hold {
+    if let Some(mut hold) = hold {
         tokio::select! {
-            () = hold.keep() => {}
+            never = hold.keep() => match never {},
             _ = socket.read_line(&mut line) => {}
         }
     }
@@ -143,11 +143,10 @@ async fn permit(own: &Arc<Participant>, effect: ActionEffect) -> Result<Option<O
         let operation = SlotOperation::Restart { unit: "etcd".to_owned() };
         hold = OwnHold::take(group.clone(), operation, SLOT_TIMEOUT, || false).await?;
     }
-    let (state, mut observer) = (group.state(), RolloutObserver::new(&group, own));
     // Without a leader there is no observation, and the action may be the repair.
-    let Ok(found) = observer.observe(&state, None, []).await else { return Ok(hold) };
+    let Ok(evidence) = voters::observe(&group).await else { return Ok(hold) };
     let is_lasting = effect == ActionEffect::Erases;
-    match maintenance_obstacle(&state, &found.evidence, &group.me(), is_lasting) {
+    match maintenance_obstacle(&group.state(), &evidence, &group.me(), is_lasting) {
         None => Ok(hold),
         Some(why) => {
             if let Some(hold) = hold {

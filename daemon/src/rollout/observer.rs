@@ -1,6 +1,7 @@
 //! Asks the nodes for what the decisions of a rollout need: their health, the quorum, etcd's alarms.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use muster_state::rollout::{
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_types::NodeId;
 use muster_types::text::{sanitize, sanitize_within};
-use muster_units::units::etcd::client::MemberClient;
+use muster_units::units::etcd::client::{AlarmKind, MemberClient, RaisedEtcdAlarm};
 use tokio::time::{Instant, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::disruption::participant::Participant;
 use crate::pki::etcd_clients::EtcdClients;
@@ -46,8 +47,8 @@ pub struct RolloutObserver {
     /// Answers for this node.
     own: Arc<Participant>,
     etcd: EtcdClients,
-    /// Time since when each node has been ready, with the instance that is. `None` on a node that answers
-    /// an operator: it does not know.
+    /// Time since when each node has been ready, with the instance that is. `None` unless this is the
+    /// controller's observer.
     ready: Option<BTreeMap<NodeId, (u64, Instant)>>,
     /// The last observation with its time, for the second gate.
     last: Option<(Instant, RolloutObservation)>,
@@ -65,14 +66,15 @@ impl RolloutObserver {
         Self { group, own, etcd: EtcdClients::default(), ready: None, last: None }
     }
 
-    /// Notes since when nodes are ready. Observations must then follow each other closely.
+    /// Makes this the observer of the leader's controller: it delivers the orders, and notes since when nodes are
+    /// ready. Observations must then follow each other closely.
     #[must_use]
-    pub fn with_history(self) -> Self {
+    pub fn for_controller(self) -> Self {
         Self { ready: Some(BTreeMap::new()), ..self }
     }
 
-    /// Returns another observer of the same nodes.
-    pub(super) fn without_history(&self) -> Self {
+    /// Returns another observer of the same nodes, which only looks.
+    pub(super) fn onlooker(&self) -> Self {
         Self::new(&self.group, &self.own)
     }
 
@@ -91,8 +93,8 @@ impl RolloutObserver {
         }
     }
 
-    /// Asks the control plane and these other nodes. Those that hold the disruption slot get their order.
-    /// Any control-plane node may do that: they do it once. Those that wait in `rollout` prepare for theirs.
+    /// Asks the control plane and these other nodes. From the controller, those that hold the disruption slot get
+    /// their order, and those that wait in `rollout` prepare for theirs. Any other observer only looks.
     pub async fn observe(
         &mut self,
         state: &ClusterState,
@@ -107,18 +109,10 @@ impl RolloutObserver {
             Some((node, answer.ok()?.ok()?))
         });
         let alarms = async {
-            let alarms = match etcd {
-                Ok(client) => timeout(ETCD_TIMEOUT, client.alarms()).await,
-                Err(error) => return vec![format!("etcd's alarms are unknown: {error}")],
-            };
-            match alarms {
-                Ok(Ok(alarms)) => alarms
-                    .iter()
-                    .map(|alarm| format!("etcd has the alarm {}", alarm.kind))
-                    .collect(),
-                Ok(Err(error)) => vec![format!("etcd's alarms are unknown: {error}")],
-                Err(_) => vec!["etcd does not list its alarms".to_owned()],
-            }
+            let unknown = |error: &dyn Display| format!("etcd's alarms are unknown: {error}");
+            let listed = timeout(ETCD_TIMEOUT, etcd.as_ref().map_err(|e| unknown(e))?.alarms());
+            let listed = listed.await.map_err(|_| "etcd does not list its alarms".to_owned())?;
+            listed.map_err(|error| unknown(&error))
         };
         let (evidence, alarms, answers) =
             tokio::join!(self.group.quorum_evidence(), alarms, join_all(answers));
@@ -133,7 +127,15 @@ impl RolloutObserver {
         let denied =
             denied.map(|(node, answer)| (*node, sanitize(&answer.health.denial))).collect();
         let nodes = self.note(answers, Instant::now());
-        let observed = RolloutObservation { evidence, nodes, alarms, unprepared, denied };
+        let is_full = |alarm: &RaisedEtcdAlarm| alarm.kind == AlarmKind::NoSpace;
+        let is_etcd_full = alarms.iter().flatten().any(is_full);
+        let describe = |alarm: &RaisedEtcdAlarm| format!("etcd has the alarm {}", alarm.kind);
+        let alarms = alarms.map_or_else(
+            |why| vec![why],
+            |all| all.iter().filter(|alarm| !is_full(alarm)).map(describe).collect(),
+        );
+        let observed =
+            RolloutObservation { evidence, nodes, alarms, is_etcd_full, unprepared, denied };
         self.last = Some((Instant::now(), observed.clone()));
         Ok(observed)
     }
@@ -226,19 +228,27 @@ impl RolloutObserver {
         Ok(client.disrupt(order).await?.into_inner())
     }
 
+    async fn recall(&self, node: NodeId, order: DisruptRequest) -> Result<DisruptReply, Status> {
+        if node == self.group.me() {
+            return Ok(self.own.recall(&order).await);
+        }
+        match NodeClient::new(self.own.node.endpoint.channel(node)).recall_order(order).await {
+            // Version 0.1.0 tells the progress of an order only to the one that delivers it.
+            Err(status) if status.code() == Code::Unimplemented => {
+                let health = self.check_health(node, CheckHealthRequest::default()).await?;
+                Ok(DisruptReply { health: Some(health), ..DisruptReply::default() })
+            }
+            reply => Ok(reply?.into_inner()),
+        }
+    }
+
     fn order_for(&self, state: &ClusterState, node: NodeId) -> Option<HolderOrder> {
         let drains = self.own.node.status.get(|own| own.kubernetes.drains.clone());
         let recent = self.last.as_ref().filter(|(at, _)| at.elapsed() < MAX_GATE_AGE);
         let obstacles = recent.map(|(_, observed)| obstacles_of_holder(state, observed, &node));
-        let (may_cancel, now) = (self.ready.is_some(), self.group.deadline_time());
-        let mut order = rollout_orders::for_holder(
-            state,
-            node,
-            &drains,
-            obstacles.as_deref(),
-            may_cancel,
-            now,
-        )?;
+        let now = self.group.deadline_time();
+        let mut order =
+            rollout_orders::for_holder(state, node, &drains, obstacles.as_deref(), now)?;
         let is_ready =
             |other: &NodeId| self.ready.as_ref().is_some_and(|ready| ready.contains_key(other));
         order.request.defers_restart = state.is_control_plane(&node)
@@ -252,9 +262,15 @@ impl RolloutObserver {
         rollout: Option<&Rollout>,
         node: NodeId,
     ) -> Result<Answer, Status> {
+        let only_looks = self.ready.is_none();
         if let Some(HolderOrder { request, undrained, cancellation }) = self.order_for(state, node)
         {
-            return Ok(read_reply(self.order(node, request).await?, undrained, &cancellation));
+            let reply = if only_looks {
+                self.recall(node, request).await?
+            } else {
+                self.order(node, request).await?
+            };
+            return Ok(read_reply(reply, undrained, &cancellation));
         }
         let running = rollout.filter(|rollout| rollout.phase == RolloutPhase::Running);
         if let Some(plan) = running.and_then(|rollout| rollout_orders::for_watched(rollout, node)) {
@@ -262,10 +278,14 @@ impl RolloutObserver {
             let health = CheckHealthReply { is_preparing: false, refusal: String::new(), ..reply };
             return Ok(Answer { health, disrupted: None });
         }
-        let request = CheckHealthRequest {
-            planned: running.and_then(|rollout| rollout_orders::for_waiting(state, rollout, node)),
+        let planned = running.and_then(|rollout| rollout_orders::for_waiting(state, rollout, node));
+        let health = match planned {
+            // A plan, with the rollout 0, is only checked.
+            Some(order) if only_looks && order.rollout != 0 => {
+                self.recall(node, order).await?.health.unwrap_or_default()
+            }
+            planned => self.check_health(node, CheckHealthRequest { planned }).await?,
         };
-        let health = self.check_health(node, request).await?;
         Ok(Answer { health, disrupted: None })
     }
 

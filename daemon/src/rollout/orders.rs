@@ -56,13 +56,11 @@ pub(crate) struct HolderOrder {
 }
 
 /// Returns the order for a node that holds the slot. `obstacles`: those of its gate now; `None` if they are unknown.
-/// Only the leader `may_cancel`: another node may have just started, and not know that the drain is done.
 pub(crate) fn for_holder(
     state: &ClusterState,
     node: NodeId,
     drains: &DrainBlockers,
     obstacles: Option<&[String]>,
-    may_cancel: bool,
     now: UnixMillis,
 ) -> Option<HolderOrder> {
     let rollout = state.rollout()?;
@@ -89,10 +87,7 @@ pub(crate) fn for_holder(
         (Some(why), None) => format!("{NOT_DRAINED}: {why}"),
         (None, None) => format!("{NOT_DISRUPTED}: it could not go on in time"),
     };
-    let drain = match turn.decide(&rollout.options) {
-        Drain::Cancelled if !may_cancel => Drain::Unspecified,
-        drain => drain,
-    };
+    let drain = turn.decide(&rollout.options);
     let request = DisruptRequest {
         instance,
         drain: (is_draining || is_gated).then_some(drain.into()),

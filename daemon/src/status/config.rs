@@ -43,3 +43,42 @@ pub struct ConfigStatus {
     /// Settings that something else changed, with the time at which they were restored; the latest last.
     pub drift: VecDeque<(String, UnixMillis)>,
 }
+
+/// The progress of a part of the configuration that has a controller of its own.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PartStatus {
+    /// The version that the rest describes.
+    pub version: ConfigVersion,
+    /// The reason by the path of each setting that may still be made.
+    pub pending: BTreeMap<String, String>,
+    /// The reason by the path of each setting that has failed.
+    pub failed: BTreeMap<String, String>,
+}
+
+impl PartStatus {
+    /// Returns the state of the part at `path` in this version. The results of an earlier one say nothing about it.
+    #[must_use]
+    pub fn in_version(self, version: ConfigVersion, path: &str) -> Self {
+        if self.version >= version {
+            return self;
+        }
+        let pending = [(path.to_owned(), "not applied yet".to_owned())].into();
+        Self { version, pending, failed: BTreeMap::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: `--wait` passed for a rejected manifest, and failed for its repair.
+    #[test]
+    fn a_part_that_is_behind_is_pending_whatever_its_last_result() {
+        for failed in [BTreeMap::new(), [("a".to_owned(), "invalid".to_owned())].into()] {
+            let part = PartStatus { version: ConfigVersion(1), failed, ..PartStatus::default() };
+            assert_eq!(part.clone().in_version(ConfigVersion(1), "all"), part);
+            let next = part.in_version(ConfigVersion(2), "all");
+            assert_eq!((next.pending.len(), next.failed.len()), (1, 0));
+        }
+    }
+}

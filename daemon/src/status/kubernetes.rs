@@ -7,6 +7,7 @@ use std::sync::Arc;
 use muster_config::ApiAccess;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsCounters;
+use muster_kubernetes::manifests::ALL_MANIFESTS;
 use muster_kubernetes::network::NetworkPaths;
 use muster_kubernetes::policy::{PodFeed, PolicyStatus};
 use muster_kubernetes::registry_logins::RegistryLogins;
@@ -16,12 +17,12 @@ use muster_state::feature_level::POD_CONFINEMENT;
 use muster_types::UnitDocuments;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_types::pod_network::PodNetworkSettings;
-use muster_types::{NodeId, NodeName, UnixMillis};
+use muster_types::{ConfigVersion, NodeId, NodeName, UnixMillis};
 use muster_units::units::ProgramVersion;
 use muster_units::units::UnitName;
 use tracing::{info, warn};
 
-use super::{StatusReader, StatusWriter};
+use super::{PartStatus, StatusReader, StatusWriter};
 
 /// A part of Kubernetes that `musterd` itself runs. An earlier one may be the cause of a later one's problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +44,8 @@ pub type DrainBlockers = BTreeMap<(NodeId, UnixMillis), Option<String>>;
 /// This node's part in a floating address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FloatingAddressStatus {
+    /// Its setting is new, and the link has not been looked at.
+    Unchecked,
     Standby,
     Held,
     /// The reason why this node cannot hold it.
@@ -84,8 +87,10 @@ pub struct KubernetesStatus {
     pub drains: DrainBlockers,
     /// On a control-plane node: the Nodes that take no new pods.
     pub cordoned: BTreeSet<NodeName>,
-    /// On a control-plane node: the reason by the setting of each manifest that is not applied.
-    pub manifests: BTreeMap<String, String>,
+    /// `None` on a worker, and until the controller of the manifests runs.
+    pub manifests: Option<PartStatus>,
+    /// The version of the configuration that `floating` describes; `None` without their controller.
+    pub floating_version: Option<ConfigVersion>,
     /// On a control-plane node: the floating addresses for which it does not stand by.
     pub floating: BTreeMap<IpAddr, FloatingAddressStatus>,
 }
@@ -97,14 +102,28 @@ impl KubernetesStatus {
         held.map(|(address, _)| address.to_string()).collect()
     }
 
-    /// Returns the problems of floating addresses, by their paths.
-    pub fn floating_problems(&self) -> impl Iterator<Item = (String, String)> {
-        self.floating.iter().filter_map(|(address, status)| match status {
-            FloatingAddressStatus::Problem(why) => {
-                Some((format!("{} {address}", ApiAccess::FLOATING_PATH), why.clone()))
-            }
-            FloatingAddressStatus::Standby | FloatingAddressStatus::Held => None,
-        })
+    /// Returns the state of the manifests and of the floating addresses in this version of the configuration.
+    pub fn config_parts(&self, version: ConfigVersion) -> impl Iterator<Item = PartStatus> + use<> {
+        let manifests = self.manifests.clone().map(|part| part.in_version(version, ALL_MANIFESTS));
+        let floating = self.floating_version.map(|of| self.floating_part(of));
+        manifests
+            .into_iter()
+            .chain(floating.map(|part| part.in_version(version, ApiAccess::FLOATING_PATH)))
+    }
+
+    fn floating_part(&self, version: ConfigVersion) -> PartStatus {
+        let mut part = PartStatus { version, ..PartStatus::default() };
+        for (address, status) in &self.floating {
+            let path = format!("{} {address}", ApiAccess::FLOATING_PATH);
+            match status {
+                FloatingAddressStatus::Unchecked => {
+                    part.pending.insert(path, "not checked yet".to_owned())
+                }
+                FloatingAddressStatus::Problem(why) => part.failed.insert(path, why.clone()),
+                FloatingAddressStatus::Standby | FloatingAddressStatus::Held => None,
+            };
+        }
+        part
     }
 }
 
@@ -194,6 +213,7 @@ impl StatusWriter {
             }
             match &status {
                 FloatingAddressStatus::Standby => return all.remove(&address).is_some(),
+                FloatingAddressStatus::Unchecked => {}
                 FloatingAddressStatus::Held => info!(%address, "holding the floating address"),
                 FloatingAddressStatus::Problem(why) => {
                     warn!(%address, why, "cannot hold the floating address");
@@ -204,13 +224,28 @@ impl StatusWriter {
         });
     }
 
+    /// Begins a version of the floating addresses. `changed`: those whose setting is new, with true, or gone.
+    pub fn set_floating_version(&self, version: ConfigVersion, changed: &[(IpAddr, bool)]) {
+        self.node.send_modify(|node| {
+            let all = &mut node.kubernetes.floating;
+            for (address, is_wanted) in changed {
+                // Only the holder knows when it has given the address up.
+                if all.get(address) != Some(&FloatingAddressStatus::Held) {
+                    all.remove(address);
+                    all.extend(is_wanted.then_some((*address, FloatingAddressStatus::Unchecked)));
+                }
+            }
+            node.kubernetes.floating_version = Some(version);
+        });
+    }
+
     pub fn set_drains(&self, drains: DrainBlockers) {
         self.set(|node| &mut node.kubernetes.drains, drains);
     }
 
     /// Returns true if they have changed.
-    pub fn set_manifest_problems(&self, problems: BTreeMap<String, String>) -> bool {
-        self.set(|node| &mut node.kubernetes.manifests, problems)
+    pub fn set_manifests(&self, manifests: PartStatus) -> bool {
+        self.set(|node| &mut node.kubernetes.manifests, Some(manifests))
     }
 
     pub fn set_cordoned(&self, nodes: BTreeSet<NodeName>) {

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
 use tokio::time::Instant;
 
-pub use config::ConfigStatus;
+pub use config::{ConfigStatus, PartStatus};
 pub use kubernetes::{
     BuiltinKubernetesService, DrainBlockers, FloatingAddressStatus, KubernetesStatus,
 };

@@ -15,6 +15,8 @@ use super::StatusWriter;
 pub struct TelemetryStatus {
     pub metrics_listener: Option<wire::TelemetryEndpoint>,
     pub log_destinations: BTreeMap<LogEndpoint, Arc<LogDestinationStatus>>,
+    /// On a control-plane node with a metrics port: the conditions of `health`, at most a minute old.
+    pub surveyed: Arc<[wire::Check]>,
 }
 
 /// The state of one log destination. Its task changes it without notifying the readers of the node's status.
@@ -41,6 +43,10 @@ impl StatusWriter {
     /// Returns true if it has changed.
     pub fn set_metrics_listener(&self, listener: Option<wire::TelemetryEndpoint>) -> bool {
         self.set(|node| &mut node.telemetry.metrics_listener, listener)
+    }
+
+    pub fn set_surveyed(&self, checks: Vec<wire::Check>) {
+        self.set(|node| &mut node.telemetry.surveyed, checks.into());
     }
 
     pub fn set_log_destinations(&self, all: BTreeMap<LogEndpoint, Arc<LogDestinationStatus>>) {

@@ -69,6 +69,9 @@ pub const WORKERS_WITHOUT_SECRETS: FeatureLevel = FeatureLevel(6);
 /// kube-proxy is issued with the id of its node.
 pub const REVOCATION: FeatureLevel = FeatureLevel(6);
 
+/// Control-plane nodes tell each other their status without an operator.
+pub const SURVEYS: FeatureLevel = FeatureLevel(6);
+
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };

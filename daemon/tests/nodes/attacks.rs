@@ -11,11 +11,11 @@ use muster_messages::hello::{
     AnchorRequest, BirthRequest, GreetRequest, JoinRequest, ProveRequest, RenewRequest, join_reply,
 };
 use muster_messages::node::{
-    CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, DescribeReleaseRequest,
-    DisruptRequest, FetchAuditRequest, FetchConfigRequest, FetchReleaseChunkRequest,
-    ForwardRequest, HistoryMark, JoinKubernetesRequest, LeaseAddressRequest, ProposeRequest,
-    RaftMessage, ReadIndexRequest, RecordEventRequest, ReportRequest, RequestSlotRequest,
-    SnapshotChunk, WatchPodsRequest, WatchRequest,
+    CheckHealthRequest, CheckProofRequest, CheckQuorumRequest, ConfirmMembershipRequest,
+    DescribeReleaseRequest, DisruptRequest, FetchAuditRequest, FetchConfigRequest,
+    FetchReleaseChunkRequest, ForwardRequest, HistoryMark, JoinKubernetesRequest,
+    LeaseAddressRequest, ProposeRequest, RaftMessage, ReadIndexRequest, RecordEventRequest,
+    ReportRequest, RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -48,8 +48,10 @@ const NODE: &[(&str, bool)] = &[
     ("Forward", false),
     ("FetchConfig", true),
     ("FetchAudit", true),
+    ("ConfirmMembership", true),
     ("CheckHealth", false),
     ("Disrupt", false),
+    ("RecallOrder", false),
     ("RequestSlot", true),
     ("CheckProof", true),
     ("DescribeRelease", true),
@@ -127,10 +129,17 @@ macro_rules! call_node {
             "FetchConfig" => {
                 client.fetch_config(within(LIMIT, FetchConfigRequest {})).await.map(drop)
             }
+            "ConfirmMembership" => client
+                .confirm_membership(within(LIMIT, ConfirmMembershipRequest {}))
+                .await
+                .map(drop),
             "CheckHealth" => {
                 client.check_health(within(LIMIT, CheckHealthRequest::default())).await.map(drop)
             }
             "Disrupt" => client.disrupt(within(LIMIT, DisruptRequest::default())).await.map(drop),
+            "RecallOrder" => {
+                client.recall_order(within(LIMIT, DisruptRequest::default())).await.map(drop)
+            }
             "RequestSlot" => client
                 .request_slot(within(
                     LIMIT,

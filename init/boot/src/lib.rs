@@ -9,6 +9,7 @@ mod death_signal;
 mod digest;
 mod directory;
 mod environment;
+mod heartbeat;
 mod lineage;
 mod record;
 mod record_file;
@@ -20,6 +21,7 @@ pub use death_signal::kill_with_parent;
 pub use digest::{Digest, DigestError};
 pub use directory::{ProgramError, SlotDirectory, SlotError};
 pub use environment::InitEnvironment;
+pub use heartbeat::{HEARTBEAT, HEARTBEAT_INTERVAL, REPRIEVE, signal_init};
 pub use lineage::Lineage;
 pub use record::{
     BootRecord, BootSlot, FailedRelease, InstalledRelease, SwitchRefusal, TrialLimits,

@@ -39,10 +39,11 @@ impl KernelLog {
         let mut record = [0; MAX_RECORD];
         loop {
             match self.device.read(&mut record) {
+                // A container may have /dev/null or its console in the place of the device.
                 Ok(length) => {
-                    if let Some(message) = parse(&record[..length], self.boot) {
-                        return Ok(Some(message));
-                    }
+                    let message = parse(&record[..length], self.boot);
+                    let invalid = || io::Error::other("/dev/kmsg is not the kernel's device");
+                    return message.map(Some).ok_or_else(invalid);
                 }
                 Err(error) => match Errno::from_io_error(&error) {
                     Some(Errno::AGAIN) => return Ok(None),
@@ -102,6 +103,16 @@ mod tests {
         assert_eq!(message.text, "NET: ä \\");
         for wrong in ["", ";", "6,1;x", "6,1,x,-;y", "-1,1,1,-;y"] {
             assert_eq!(parse(wrong.as_bytes(), UnixMillis::default()), None, "{wrong}");
+        }
+    }
+
+    /// The bug: the reader never returned, and two calls took all threads of `musterd`.
+    #[test]
+    fn a_device_without_records_is_an_error() {
+        for path in ["/dev/null", "/dev/zero"] {
+            let mut log =
+                KernelLog { device: File::open(path).unwrap(), boot: UnixMillis::default() };
+            assert!(log.read().is_err(), "{path}");
         }
     }
 }

@@ -58,6 +58,11 @@ units! {
     };
 }
 
+/// Returns true if etcd and both APIs answer during the restart of this unit, also with one control-plane node.
+pub fn restarts_without_outage(unit: &str) -> bool {
+    unit != API_SERVER && UNITS.iter().any(|known| known.name == unit)
+}
+
 /// Programs of Kubernetes itself: those of the units with a stage. A release has all of them, or none.
 pub const PROGRAMS: [&str; program_count()] = {
     let (mut names, mut count, mut rest) = ([""; program_count()], 0, UNITS);

@@ -129,6 +129,7 @@ async fn roll_out(RaftStorage { mut log, mut machine, state }: RaftStorage) -> R
             etcd_silent: [].into(),
         },
         alarms: Vec::new(),
+        is_etcd_full: false,
         unprepared: [].into(),
         denied: [].into(),
     };

@@ -1,9 +1,11 @@
 //! The status of the service, by which `musterd install` tells a rejected node from one that waits.
 
+use std::net::UdpSocket;
 use std::os::unix::net::UnixDatagram;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_pki::token::Token;
+use muster_tests::lab::inside;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 
 /// Starts a node with this token. Returns the socket that stands for systemd.
@@ -52,5 +54,20 @@ fn a_node_with_a_revoked_an_unfit_or_a_wrong_token_says_that_it_is_rejected() {
             until_status(&start(&mut cluster, name, token)?, "is rejected")?;
         }
         until_status(&start(&mut cluster, "worker-4", &valid)?, "ready")
+    });
+}
+
+/// The bug: it said nothing, so a machine of Muster OS never opened its maintenance mode.
+#[test]
+fn a_node_whose_port_is_busy_says_so() {
+    scenario("busy-port-status", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        let holder =
+            inside(&cluster.node("cp-1").host, async || Ok(UdpSocket::bind("[::]:50000")?))?;
+        let token = cluster.document()?["machine"]["token"].as_str().context("a token")?.to_owned();
+        let socket = start(&mut cluster, "cp-1", &token)?;
+        until_status(&socket, "waits for UDP")?;
+        drop(holder);
+        until_status(&socket, "ready")
     });
 }

@@ -33,3 +33,4 @@ mod shutdown;
 mod status;
 mod tunnel;
 mod upgrade;
+mod worst_day;

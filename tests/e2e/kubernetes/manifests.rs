@@ -118,7 +118,31 @@ pub(super) fn are_applied_once_and_pruned(cluster: &LabCluster, kubectl: &Kubect
 
     set_manifests(cluster, &(remaining + &config_map("name: moved", "third")), &[])?;
     cluster.until_shown("config status", "is listed twice")?;
+    a_wait_ends_with_the_result_of_its_own_version(cluster, kubectl)?;
     an_object_returns_after_a_slow_deletion(cluster, kubectl)
+}
+
+/// The bug: it failed while a good manifest was being applied, and passed before a bad one was tried.
+fn a_wait_ends_with_the_result_of_its_own_version(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    let apply = |inline: String| {
+        let file = cluster.operator.dir().join("waited.yaml");
+        let config =
+            json!({"cluster": {"inlineManifests": [{"name": "test", "contents": inline}]}});
+        fs::write(&file, config.to_string())?;
+        cluster.run(&format!("config apply -f {} --yes --wait", file.display()))
+    };
+    let many = |value| {
+        (0..100).map(|number| config_map(&format!("name: m{number}"), value)).collect::<String>()
+    };
+    apply(many("first"))?.success()?;
+    kubectl.run("get configmap m99")?.success()?;
+    apply(many("second") + &config_map("name: Not_A_Name", "a"))?.failure(1)?;
+    apply(many("third"))?.success()?;
+    ensure!(kubectl.run("get configmap m99 -o jsonpath={.data.a}")?.success()? == "third");
+    Ok(())
 }
 
 /// A rollback comes while the object waits for a finalizer.

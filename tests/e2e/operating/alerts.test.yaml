@@ -8,6 +8,9 @@ tests:
       - {series: 'muster_member_down{member="worker-1"}', values: '1x60'}
       - {series: 'muster_node_ready', values: '0x60'}
       - {series: 'muster_condition{condition="raft-voters",state="failed"}', values: '1x60'}
+      - {series: 'muster_condition{condition="etcd-quorum",state="failed"}', values: '1x60'}
+      - {series: 'muster_condition{condition="etcd-alarms",state="failed"}', values: '1x60'}
+      - {series: 'muster_condition{condition="disk-space",state="warning"}', values: '1x60'}
       - {series: 'muster_condition{condition="rollout-paused",state="warning"}', values: '1x60'}
       - {series: 'muster_unit_restarts_total{unit="etcd"}', values: '0+1x60'}
       - {series: 'muster_raft_commit_duration_seconds', values: '0.5x60'}
@@ -28,6 +31,9 @@ tests:
         eval_time: 1h
         exp_samples:
           - {labels: '{alertname="MusterRaftNoLeader"}', value: 1}
+          - {labels: '{alertname="MusterEtcdNoQuorum"}', value: 1}
+          - {labels: '{alertname="MusterEtcdAlarm"}', value: 1}
+          - {labels: '{alertname="MusterSpaceLow"}', value: 1}
           - {labels: '{alertname="MusterMemberDown"}', value: 1}
           - {labels: '{alertname="MusterScrapeFailing"}', value: 1}
           - {labels: '{alertname="MusterNodeNotReady"}', value: 1}

@@ -1,6 +1,7 @@
 //! Logs that leave a node: JSON lines to socat, and syslog to rsyslog.
 
 use std::fs;
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::lab::LabProcess;
@@ -94,6 +95,24 @@ fn logs_wait_for_destinations_that_are_down_and_then_arrive_as_json_and_as_syslo
             )
         };
         ensure!(count("sent")? > 10.0 && count("dropped")? < 1.0);
-        Ok(())
+        a_forgotten_session_is_replaced(&cluster, &host, &received)
     });
+}
+
+/// The bug: a firewall dropped the packets of the session, and for 15 minutes no line arrived.
+fn a_forgotten_session_is_replaced(
+    cluster: &LabCluster,
+    host: &LabHost,
+    received: &Path,
+) -> Result<()> {
+    host.script(
+            "ports=$(ss -Htn 'sport = 5170' | sed 's/.*://' | xargs | tr ' ' ,) &&
+             nft \"table ip f { chain i { type filter hook input priority 0; tcp sport { $ports } drop; }; }\"",
+        )?;
+    let before = fs::metadata(received)?.len();
+    eventually("lines through a new session", || {
+        cluster.run("service restart etcd --yes")?;
+        ensure!(fs::metadata(received)?.len() > before);
+        Ok(())
+    })
 }

@@ -78,10 +78,11 @@ fn prometheus_scrapes_a_cluster_every_query_has_data_and_a_killed_node_raises_an
             has_data(&cluster, "sum(etcd_server_is_leader{job='kube-etcd'}) == 1")?;
             has_data(&cluster, "sum(muster_raft_is_leader) == 1 and sum(muster_node_ready) == 4")?;
             has_data(&cluster, "sum(muster_api_calls_total{method='ApplyConfig',code='Ok'}) > 0")?;
-            // The disks of a busy test machine may be slow.
-            has_data(&cluster, "absent(ALERTS{alertname!='MusterSlowDisk'})")
+            // The disks of a busy test machine may be slow, or full.
+            has_data(&cluster, "absent(ALERTS{alertname!~'MusterSlowDisk|MusterSpaceLow'})")
         })?;
 
+        cluster.raise_etcd_alarm("cp-2", "NOSPACE")?;
         cluster.kill("worker-1")?;
         let dashboard: Value = serde_json::from_str(DASHBOARD)?;
         let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
@@ -95,6 +96,8 @@ fn prometheus_scrapes_a_cluster_every_query_has_data_and_a_killed_node_raises_an
         }
         let alert = "ALERTS{alertname='MusterMemberDown',member='worker-1',alertstate='firing'}";
         eventually("the alert", || has_data(&cluster, alert))?;
+        let alert = "ALERTS{alertname='MusterEtcdAlarm',alertstate='firing'}";
+        eventually("the alert of etcd", || has_data(&cluster, alert))?;
 
         // A scrape needs no other node.
         cluster.kill("cp-2")?;

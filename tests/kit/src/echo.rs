@@ -8,13 +8,14 @@ use std::time::Duration;
 use muster_messages::hello::ProveReply;
 use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
-    ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
-    FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
-    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
-    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, PodChanges,
-    PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest,
-    RecordEventReply, RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply,
-    RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
+    ClusterView, ConfirmMembershipReply, ConfirmMembershipRequest, DescribeReleaseReply,
+    DescribeReleaseRequest, DisruptReply, DisruptRequest, FetchAuditReply, FetchAuditRequest,
+    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
+    ForwardReply, ForwardRequest, HistoryMark, JoinKubernetesReply, JoinKubernetesRequest,
+    LeaseAddressReply, LeaseAddressRequest, PodChanges, PreVoteReply, ProposeReply, ProposeRequest,
+    RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply, RecordEventRequest,
+    ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest, SnapshotChunk,
+    WatchPodsRequest, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;
@@ -97,6 +98,13 @@ impl Node for EchoService {
         Err(Status::unimplemented(""))
     }
 
+    async fn confirm_membership(
+        &self,
+        _: Request<ConfirmMembershipRequest>,
+    ) -> Result<Response<ConfirmMembershipReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn check_health(
         &self,
         _: Request<CheckHealthRequest>,
@@ -105,6 +113,13 @@ impl Node for EchoService {
     }
 
     async fn disrupt(&self, _: Request<DisruptRequest>) -> Result<Response<DisruptReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn recall_order(
+        &self,
+        _: Request<DisruptRequest>,
+    ) -> Result<Response<DisruptReply>, Status> {
         Err(Status::unimplemented(""))
     }
 

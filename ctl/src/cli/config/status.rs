@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
+use muster_messages::operator::{
+    ConfigProblem, ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus,
+};
 use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -75,12 +77,14 @@ impl CommandError for WaitError {
     }
 }
 
+fn is_harmless(problem: &ConfigProblem) -> bool {
+    // Version 0.1.0 sends only the words, and an exit code depends on this.
+    problem.harmless || problem.message.starts_with("has no effect")
+}
+
 /// Removes the problems of settings that only have no effect on the node, and returns a line for each.
 pub(super) fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
-    // Version 0.1.0 sends only the words, and an exit code depends on this.
-    let harmless = status
-        .problems
-        .extract_if(.., |one| one.harmless || one.message.starts_with("has no effect"));
+    let harmless = status.problems.extract_if(.., |one| is_harmless(one));
     harmless.map(|one| format!("{}: {}: {}", status.node, one.path, one.message)).collect()
 }
 
@@ -188,8 +192,10 @@ impl NodeView {
             "unreachable"
         } else if version != current {
             "behind"
-        } else if !problems.is_empty() {
+        } else if problems.iter().any(|problem| !problem.pending && !is_harmless(problem)) {
             "problems"
+        } else if problems.iter().any(|problem| problem.pending) {
+            "behind"
         } else if outdated_units.is_empty() {
             "applied"
         } else {
@@ -251,8 +257,6 @@ impl Render for StatusView {
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::operator::ConfigProblem;
-
     use super::*;
 
     #[test]
@@ -271,7 +275,7 @@ mod tests {
             let problem = |path: &&str| ConfigProblem {
                 path: (*path).to_owned(),
                 message: "why".to_owned(),
-                harmless: false,
+                ..Default::default()
             };
             let status = NodeConfigStatus {
                 version: 2,
@@ -296,10 +300,22 @@ mod tests {
             let problems = vec![ConfigProblem {
                 path: "a".to_owned(),
                 message: message.to_owned(),
-                harmless: false,
+                ..Default::default()
             }];
             let mut status = NodeConfigStatus { version: 2, problems, ..Default::default() };
             assert_eq!(take_warnings(&mut status).len(), warnings);
+            assert_eq!(NodeView::new(status, 2).state, state);
+        }
+    }
+
+    /// The bug: `--wait` failed, and advised a rollback, while a good manifest was being applied.
+    #[test]
+    fn only_a_part_that_has_failed_is_a_problem() {
+        for (pending, harmless, state) in
+            [(true, false, "behind"), (false, true, "applied"), (false, false, "problems")]
+        {
+            let problems = vec![ConfigProblem { harmless, pending, ..Default::default() }];
+            let status = NodeConfigStatus { version: 2, problems, ..Default::default() };
             assert_eq!(NodeView::new(status, 2).state, state);
         }
     }

@@ -109,8 +109,9 @@ impl Render for AlarmsView {
         let mut advice = Vec::from_iter(corrupt.as_deref());
         if self.alarms.iter().any(|alarm| alarm.alarm == "NOSPACE" && !alarm.disarmed) {
             advice.push(
-                "NOSPACE: etcd takes no new data. Delete keys, compact, and run `musterctl etcd defrag` \
-                 for each member, then `musterctl etcd alarms --disarm`",
+                "NOSPACE: etcd takes no new data. Raise cluster.etcd.extraArgs.quota-backend-bytes and run \
+                 `musterctl config rollout`; or delete keys, compact, and run `musterctl etcd defrag` for each \
+                 member. Then run `musterctl etcd alarms --disarm`",
             );
         }
         advice.join("\n")

@@ -9,6 +9,7 @@ mod members;
 mod remove_member;
 mod restore;
 mod restore_view;
+mod restored_nodes;
 mod saved;
 mod snapshot;
 mod status;

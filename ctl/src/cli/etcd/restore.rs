@@ -12,6 +12,7 @@ use muster_types::error::chain;
 use tokio::time::{Instant, sleep};
 
 use super::restore_view::{RestorePlanView, RestoreProgressView};
+use super::restored_nodes;
 use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::CallIdempotency::{Idempotent, IdempotentChange, NonIdempotent};
@@ -26,6 +27,9 @@ const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Time for which the restore is followed without `--timeout`.
 const DEFAULT_WAIT: Duration = Duration::from_mins(30);
+
+/// Time that the members have after that to be ready in Kubernetes, without `--timeout`.
+const NODES_WAIT: Duration = Duration::from_mins(3);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -75,13 +79,15 @@ enum RestoreCommandError {
          try: `musterctl etcd restore --status`, and `musterctl status` for what a node waits for"
     )]
     Unfinished(String),
+    #[error("etcd is restored, but {0}\ntry: musterctl kubernetes status")]
+    Unready(String),
 }
 
 impl CommandError for RestoreCommandError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Backup { .. } | Self::Failed(_) => ExitCode::Failed,
-            Self::Unfinished(_) => ExitCode::NotReady,
+            Self::Unfinished(_) | Self::Unready(_) => ExitCode::NotReady,
         }
     }
 }
@@ -125,14 +131,20 @@ impl Restore {
             upload(&mut api, &mut backup, file, &plan.source).await?;
             (self.begin(&mut api, &backup, &plan).await?, plan.silent)
         };
+        let mut unready = None;
         if !self.no_wait {
             let mut display = ProgressDisplay::new();
             let limit = timeout.unwrap_or(DEFAULT_WAIT);
             let followed = follow(api, reply, &silent, limit, &mut display).await;
+            if followed.is_ok() {
+                unready =
+                    restored_nodes::wait(api, timeout.unwrap_or(NODES_WAIT), &mut display).await;
+            }
             display.finish();
             reply = followed?;
         }
-        Ok(out.show(&RestoreProgressView::from(reply))?)
+        out.show_before_verdict(&RestoreProgressView::from(reply))?;
+        unready.map_or(Ok(()), |what| Err(RestoreCommandError::Unready(what).into()))
     }
 
     async fn plan(

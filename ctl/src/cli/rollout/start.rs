@@ -10,6 +10,7 @@ use muster_messages::operator::rollout_options::DrainPolicy as WirePolicy;
 use muster_messages::operator::{
     Disruption, Member, Rollout, RolloutOptions, StartRolloutReply, StartRolloutRequest,
 };
+use muster_types::kubernetes::restarts_without_outage;
 use muster_types::text::counted;
 
 use super::components::ComponentChange;
@@ -22,6 +23,9 @@ use crate::clock::format_span;
 use crate::output::{Printer, print_notice};
 
 const WHAT: &str = "start the rollout";
+
+const OUTAGE: &str = "While a control-plane node is away, neither Muster nor etcd nor the API of Kubernetes answers; \
+    pods on other nodes keep running. That needs --allow-outage.";
 
 /// Control-plane nodes that keep a quorum while one of them is away.
 pub(crate) const MIN_REDUNDANT: usize = 3;
@@ -277,12 +281,12 @@ impl Start {
         request: &StartRolloutRequest,
         api: &mut ApiClient,
     ) -> Result<(), CommandFailure> {
-        if self.allow_outage {
+        let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
+        if self.allow_outage || is_without_outage(kind) {
             return Ok(());
         }
         let members = api.list_members_for(WHAT).await?.members;
         let count = control_plane_names(&members).len();
-        let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
         let is_worker = |name: &String| {
             members.iter().any(|one| one.name == *name && one.role() == NodeRole::Worker)
         };
@@ -314,11 +318,15 @@ impl Start {
         // Trust, reissue, drop.
         let phases = if matches!(kind, Some(Kind::Rotate(_))) { 3 } else { 1 };
         let rounds = (phases, stages_left(rollout.as_ref()));
+        let may_cause_outage = !is_without_outage(kind);
         let view = RolloutView::new(rollout, waiting_for, now).with_conditions(conditions);
         out.show(&view.with_changes(changes))?;
         if self.dry_run {
             let members = api.list_members().await?.members;
             out.note(&estimate(&nodes, &members, self.settle, self.max_unavailable, rounds));
+            if may_cause_outage && needs_outage(&nodes, &members) {
+                out.note(OUTAGE);
+            }
         }
         Ok(())
     }
@@ -346,14 +354,29 @@ async fn send(
     request: StartRolloutRequest,
     api: &mut ApiClient,
 ) -> Result<StartRolloutReply, CommandFailure> {
-    let dry_run = request.dry_run;
-    let reply = call(request, api).await.inspect_err(|error| {
-        // A new command would start a second one.
-        let may_run = error.is_transient() && !matches!(error, CallError::NoCluster { .. });
-        if may_run && !dry_run {
-            print_notice("The rollout may have started: see `musterctl rollout list`.");
+    let reply = match call(request.clone(), api).await {
+        Err(error)
+            if !request.dry_run
+                && error.is_transient()
+                && !matches!(error, CallError::NoCluster { .. }) =>
+        {
+            // A dry run with the same nonce starts nothing, and returns the rollout if that has started.
+            let asked = call(StartRolloutRequest { dry_run: true, ..request }, api).await;
+            match asked {
+                Ok(reply) if reply.rollout.as_ref().is_some_and(|rollout| rollout.id != 0) => reply,
+                Ok(_) => {
+                    print_notice("The rollout has not started.");
+                    return Err(error.into());
+                }
+                Err(_) => {
+                    // A new command would start a second one.
+                    print_notice("The rollout may have started: see `musterctl rollout list`.");
+                    return Err(error.into());
+                }
+            }
         }
-    })?;
+        reply => reply?,
+    };
     for warning in &reply.warnings {
         print_notice(&format!("warning: {warning}"));
     }
@@ -384,7 +407,11 @@ fn needs_outage(nodes: &[Node], members: &[Member]) -> bool {
         && nodes.iter().any(|node| control_plane.contains(&&node.name))
 }
 
-/// Describes the duration of a plan, and the outage of a small control plane.
+fn is_without_outage(kind: Option<&Kind>) -> bool {
+    matches!(kind, Some(Kind::RestartUnit(restart)) if restarts_without_outage(&restart.unit))
+}
+
+/// Describes the duration of a plan.
 fn estimate(
     nodes: &[Node],
     members: &[Member],
@@ -397,11 +424,8 @@ fn estimate(
     let batches = (nodes.len() as u64 - single).div_ceil(max_unavailable.into());
     let steps = phases * (stages * single + batches);
     let time = format_span(steps * parse::milliseconds(settle));
-    let outage = "\nWhile a control-plane node is away, neither Muster nor etcd nor the API of Kubernetes answers; \
-        pods on other nodes keep running. That needs --allow-outage.";
-    let outage = if needs_outage(nodes, members) { outage } else { "" };
     let factor = if steps == 1 { String::new() } else { format!("{steps} times ") };
-    format!("It takes {time} to settle, plus {factor}the time that a node is away.{outage}")
+    format!("It takes {time} to settle, plus {factor}the time that a node is away.")
 }
 
 #[cfg(test)]
@@ -422,11 +446,7 @@ mod tests {
         assert!(estimate(&nodes[..1], &members, settle, 2, (1, 1)).contains("plus the time"));
         assert!(!needs_outage(&nodes[1..], &members));
         let text = estimate(&nodes, &members, settle, 2, (1, 1));
-        assert!(
-            text.starts_with("It takes 30")
-                && text.contains("plus 3 times")
-                && text.ends_with("--allow-outage."),
-            "{text}"
-        );
+        assert!(text.starts_with("It takes 30") && text.contains("plus 3 times"), "{text}");
+        assert!(needs_outage(&nodes, &members));
     }
 }

@@ -6,7 +6,6 @@ use clap::Args;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::unit::Phase;
 use muster_messages::operator::{ControlUnitReply, ControlUnitRequest, ListUnitsReply, Unit};
-use tokio::time::timeout;
 
 use super::etcd_loss::EtcdLoss;
 use super::view::UnitsView;
@@ -19,9 +18,6 @@ use crate::output::{Printer, print_notice};
 
 /// Name of the unit whose loss can stop the whole cluster.
 const ETCD: &str = "etcd";
-
-/// Time limit to learn a loss that is confirmed already. A node waits 3 s for a member that hangs.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Default time limit of a call about several nodes. Those of the control plane wait for each other.
 const TURNS_TIMEOUT: Duration = Duration::from_mins(2);
@@ -155,13 +151,13 @@ async fn allow_turns(
     Ok(())
 }
 
-/// Returns the loss that `--yes` has confirmed; `None` if it is not known in time. That does not prevent the action.
+/// Returns the loss that `--yes` has confirmed; `None` if it cannot be computed.
 async fn confirmed_loss(api: &mut ApiClient, what: &'static str) -> Option<EtcdLoss> {
-    timeout(NOTICE_TIMEOUT, EtcdLoss::ask(api, what)).await.ok()?.ok()
+    EtcdLoss::ask(api, what).await.ok()
 }
 
 /// Orders an action at each selected node, and shows the unit as it is then. If the `accepted` loss leaves
-/// a majority, the node checks that again.
+/// a majority, or is unknown, the node checks that one remains.
 async fn control(
     api: &mut ApiClient,
     out: &mut Printer<'_>,
@@ -170,7 +166,11 @@ async fn control(
     action: Action,
     accepted: Option<EtcdLoss>,
 ) -> Result<(), CommandFailure> {
-    let keep_majority_without = accepted.map(|loss| loss.nodes_unless_outage()).unwrap_or_default();
+    let keep_majority_without = match accepted {
+        Some(loss) => loss.nodes_unless_outage(),
+        None if unit == ETCD && action != Action::Start => api.fix_selected_nodes(what).await?,
+        None => Vec::new(),
+    };
     // A second restart of a unit is harmless, and the others change nothing.
     let request = ControlUnitRequest { unit, action: action.into(), keep_majority_without };
     let NodeAnswers { answers, failures } = api

@@ -45,8 +45,8 @@ impl NodeCalls {
                 !matches!(&manifest.source, ManifestSource::Upload(digest)
                     if !digest.parse().is_ok_and(|digest| uploads::is_held(&store, &digest)))
             });
-            problems
-                .extend(blocking(move || manifest_files::load(&manifests, &store)).await?.problems);
+            let found = blocking(move || manifest_files::load(&manifests, &store)).await?.problems;
+            problems.extend(found.lasting);
         }
         problems
             .extend(dns_loops::problems(&self.node.status, &settings.kubernetes.dns.server).await);

@@ -8,6 +8,7 @@ use futures::{Stream, stream};
 use muster_machine::kernel_log::KernelLog;
 use muster_messages::operator as wire;
 use muster_types::limits::{MAX_KERNEL_MESSAGES, MAX_KERNEL_TAIL};
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -26,7 +27,6 @@ struct Reader {
 
 impl NodeCalls {
     /// Reads the log from the first message that the request selects.
-    #[expect(clippy::unused_async, reason = "every call is dispatched in the same form")]
     pub(super) async fn kernel_log(
         &self,
         request: wire::KernelLogRequest,
@@ -40,7 +40,10 @@ impl NodeCalls {
         let tail = request
             .tail
             .map_or(MAX_KERNEL_TAIL, |tail| usize::try_from(tail).unwrap_or(MAX_KERNEL_TAIL));
-        reader.select(tail.min(MAX_KERNEL_TAIL), is_recent).map_err(|error| unreadable(&error))?;
+        reader
+            .select(tail.min(MAX_KERNEL_TAIL), is_recent)
+            .await
+            .map_err(|error| unreadable(&error))?;
         Ok(stream::try_unfold((reader, permit), async move |(mut reader, permit)| {
             let messages = reader.next().await.map_err(|error| unreadable(&error))?;
             let reply = wire::KernelLogReply { messages };
@@ -55,7 +58,7 @@ impl Reader {
     }
 
     /// Reads what the kernel has, and keeps the last `tail` messages that `is_wanted`.
-    fn select(
+    async fn select(
         &mut self,
         tail: usize,
         is_wanted: impl Fn(&wire::KernelMessage) -> bool,
@@ -67,6 +70,8 @@ impl Reader {
             if self.selected.len() > tail {
                 self.selected.pop_front();
             }
+            // The kernel may log as fast as this reads.
+            consume_budget().await;
         }
         Ok(())
     }

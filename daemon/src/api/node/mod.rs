@@ -19,14 +19,15 @@ use futures::{Stream, StreamExt as _, stream};
 use muster_messages::hello::ProveReply;
 use muster_messages::node::{
     CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
-    ClusterView, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply, DisruptRequest,
-    FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
-    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
-    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, NotLeader,
-    PodChanges, PreVoteReply, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
-    ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
-    check_quorum_reply, propose_reply, read_index_reply,
+    ClusterView, ConfirmMembershipReply, ConfirmMembershipRequest, DescribeReleaseReply,
+    DescribeReleaseRequest, DisruptReply, DisruptRequest, FetchAuditReply, FetchAuditRequest,
+    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
+    ForwardReply, ForwardRequest, HistoryMark, JoinKubernetesReply, JoinKubernetesRequest,
+    LeaseAddressReply, LeaseAddressRequest, NotLeader, PodChanges, PreVoteReply, ProposeReply,
+    ProposeRequest, RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply,
+    RecordEventRequest, ReportReply, ReportRequest, RequestSlotReply, RequestSlotRequest,
+    SnapshotChunk, WatchPodsRequest, WatchRequest, check_quorum_reply, propose_reply,
+    read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
@@ -76,6 +77,7 @@ enum LimitedCall {
     Report,
     FetchConfig,
     FetchAudit,
+    ConfirmMembership,
     RequestSlot,
     JoinKubernetes,
     WatchPods,
@@ -396,6 +398,17 @@ impl Node for NodeService {
         Ok(Response::new(FetchAuditReply { export: encode(&export) }))
     }
 
+    async fn confirm_membership(
+        &self,
+        request: Request<ConfirmMembershipRequest>,
+    ) -> Result<Response<ConfirmMembershipReply>, Status> {
+        let node = RpcCaller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::ConfirmMembership)?;
+        let state = self.group().await?.catch_up().await.map_err(|error| unavailable(&error))?;
+        state.member(&node).ok_or_else(|| Status::failed_precondition("unknown member"))?;
+        Ok(Response::new(ConfirmMembershipReply {}))
+    }
+
     async fn check_health(
         &self,
         request: Request<CheckHealthRequest>,
@@ -420,6 +433,14 @@ impl Node for NodeService {
             }
         }
         Ok(Response::new(self.participant.disrupt(&request).await))
+    }
+
+    async fn recall_order(
+        &self,
+        request: Request<DisruptRequest>,
+    ) -> Result<Response<DisruptReply>, Status> {
+        RpcCaller::of(&request)?.require_control_plane()?;
+        Ok(Response::new(self.participant.recall(request.get_ref()).await))
     }
 
     async fn request_slot(

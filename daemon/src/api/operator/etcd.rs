@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
 use muster_messages::operator as wire;
 use muster_pki::leaf::{self, CertificateProfile};
 use muster_services::BoxStream;
@@ -13,14 +13,15 @@ use muster_state::rotation::RotatedKey;
 use muster_types::etcd::{EtcdMember, EtcdMemberId, url};
 use muster_types::{NodeId, Role, UnixMillis};
 use muster_units::units::etcd::client::{EtcdClient, MemberClient, snapshot};
+use muster_units::units::etcd::dir::EtcdDir;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, not_begun};
-use crate::etcd::alarms;
 use crate::etcd::member_status::{call_status, own_status};
-use crate::etcd::snapshot_source;
+use crate::etcd::{alarms, database_file, snapshot_source};
+use crate::machine::state_dir::StateDir;
 use crate::pki::etcd_clients;
 use crate::process::clock;
 use muster_state::{AuditAction, ClusterState};
@@ -173,25 +174,55 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::EtcdSnapshotRequest,
     ) -> Result<BoxStream<wire::EtcdSnapshotChunk>, Status> {
-        let state = self.group.state();
-        let source =
-            snapshot_source::choose(&state, self.snapshot_members(caller, &state)?).await?;
-        let (node, revision) = (self.name(&source.node), source.revision);
-        let problem = source.problem.map(|problem| problem.to_string());
-        if let Some(problem) = problem.as_ref().filter(|_| request.only_without_problem) {
-            return Err(Status::unavailable(format!("the etcd of {node}: {problem}")));
-        }
-        let pieces = snapshot::stream(&source.member).await.map_err(|e| call_status(&e))?;
+        let (state, me) = (self.group.state(), self.group.me());
+        let members = self.snapshot_members(caller, &state)?;
+        let may_read_file =
+            !request.only_without_problem && members.iter().any(|(node, _)| *node == me);
+        let (node, problem, (revision, pieces)) = match snapshot_source::choose(&state, members)
+            .await
+        {
+            Ok(source) => {
+                let problem = source.problem.map(|problem| problem.to_string());
+                let node = self.name(&source.node);
+                if let Some(problem) = problem.as_ref().filter(|_| request.only_without_problem) {
+                    return Err(Status::unavailable(format!("the etcd of {node}: {problem}")));
+                }
+                let pieces = snapshot::stream(&source.member).await.map_err(|e| call_status(&e))?;
+                (node, problem, (source.revision, pieces.map_err(|e| call_status(&e)).boxed()))
+            }
+            Err(silent) if may_read_file => {
+                let problem = Some(database_file::PROBLEM.to_owned());
+                (self.name(&me), problem, self.own_database(&state, &silent).await?)
+            }
+            Err(silent) => return Err(silent),
+        };
         let action = self.record_audit_or_defer(caller, AuditAction::EtcdSnapshot, &node).await?;
         // `health` must not count it as a backup.
         let flaw = problem.as_ref().map(|why| format!("revision {revision} was sent, but {why}"));
         let mut source =
             Some(wire::EtcdSnapshotSource { node, revision, problem: problem.unwrap_or_default() });
-        let chunks = pieces.map(move |piece| match piece {
-            Ok(body) => Ok(wire::EtcdSnapshotChunk { body, source: source.take() }),
-            Err(error) => Err(call_status(&error)),
-        });
+        let chunks =
+            pieces.map_ok(move |body| wire::EtcdSnapshotChunk { body, source: source.take() });
         Ok(action.finish_with_flaw(Box::pin(chunks), flaw))
+    }
+
+    /// Returns the revision and the pieces of a snapshot from this node's file. `silent`: why its etcd gives none.
+    async fn own_database(
+        &self,
+        state: &ClusterState,
+        silent: &Status,
+    ) -> Result<(i64, BoxStream<Vec<u8>>), Status> {
+        let plan = state.etcd().node(&self.group.me()).ok_or_else(|| silent.clone())?;
+        let dir = EtcdDir::new(StateDir::etcd_in(&self.node.paths.state_dir));
+        let (revision, pieces) =
+            database_file::stream(dir.database(plan.generation)).await.map_err(|error| {
+                let why = chain(&error);
+                Status::unavailable(format!(
+                    "{}, and its file cannot be read: {why}",
+                    silent.message()
+                ))
+            })?;
+        Ok((revision, pieces.map_err(|error| Status::unavailable(chain(&error))).boxed()))
     }
 
     /// Returns the member that the caller names, else all that it may use. This node's own comes first.

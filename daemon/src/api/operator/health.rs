@@ -75,7 +75,7 @@ impl OperatorContext {
             inputs.silent.extend(relevant(state, rollout, &self.liveness()));
             inputs.silent.retain(|node| !observed.nodes.contains_key(node));
             // An etcd that has listed its alarms has a quorum.
-            if !observed.alarms.is_empty() {
+            if observed.is_etcd_full || !observed.alarms.is_empty() {
                 inputs.etcd = Some(self.etcd_statuses(state, READ_TIMEOUT).await);
             }
         }

@@ -47,6 +47,7 @@ mod rollouts;
 mod server;
 mod slot;
 mod standard;
+pub mod survey;
 mod time;
 mod tokens;
 mod units;

@@ -289,7 +289,7 @@ impl OperatorContext {
         let mut switched_off = Vec::new();
         let holders = rollout.disrupted().filter(|_| rollout.disruption == Disruption::Shutdown);
         for holder in holders.filter(|holder| !observed.nodes.contains_key(&holder.node)) {
-            let order = rollout_orders::for_holder(state, holder.node, &drains, None, false, now);
+            let order = rollout_orders::for_holder(state, holder.node, &drains, None, now);
             let name = state.name_or_id(&holder.node);
             match order.and_then(|order| order.undrained) {
                 Some(why) if rollout.options.drain_policy != DrainPolicy::Force => {

@@ -134,6 +134,9 @@ fn the_second_start_is_ordered_together_with_its_record() {
     let slots = test_slots::open(root.path(), BootSlot::A);
     let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
     assert_eq!((action.unwrap(), *is_ordered.borrow()), (Action::StartAgain, true));
+    // A repetition that was on its way must not take the record for the second start.
+    let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
+    assert_eq!(action.unwrap(), Action::Report(DisruptionProgress::Working));
 }
 
 #[test]

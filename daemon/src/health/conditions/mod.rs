@@ -39,6 +39,11 @@ pub(crate) fn evaluate(inputs: &HealthInputs, gathered: InputCost) -> Vec<wire::
         .collect()
 }
 
+/// Returns true if a condition needs no call to another node.
+pub(crate) fn is_local(id: &str) -> bool {
+    CONDITIONS.iter().any(|row| row.id == id && row.cost == InputCost::Local)
+}
+
 /// Returns the conditions that concern the rollout of `inputs`. `reasons` gains those that its next step omits.
 pub(crate) fn explain_rollout(
     inputs: &HealthInputs,

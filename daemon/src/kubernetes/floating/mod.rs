@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use muster_config::FloatingAddresses;
 use muster_kubernetes::floating::ConnectionDrain;
 use muster_kubernetes::host::KubernetesHost;
-use muster_types::{NodeName, Role};
+use muster_types::{ConfigVersion, NodeName, Role};
 use muster_units::units::UnitStatus;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -36,8 +36,14 @@ impl FloatingAddressController {
     /// Runs until `stop`. Returns once all addresses are handed over.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
+        let mut before = FloatingAddresses::new();
         loop {
-            if let Some(wanted) = self.wanted() {
+            if let Some((version, wanted)) = self.wanted() {
+                let gone = before.keys().filter(|address| !wanted.contains_key(address));
+                let new = wanted.iter().filter(|(address, name)| before.get(address) != Some(name));
+                let changed = gone.map(|at| (*at, false)).chain(new.map(|(at, _)| (*at, true)));
+                self.status.set_floating_version(version, &changed.collect::<Vec<_>>());
+                before.clone_from(&wanted);
                 // Dropping a sender ends its task.
                 running.retain(|address, _| wanted.contains_key(address));
                 for (address, name) in wanted {
@@ -66,9 +72,9 @@ impl FloatingAddressController {
     }
 
     /// Returns `None` while the configuration is unknown or unreadable.
-    fn wanted(&mut self) -> Option<FloatingAddresses> {
+    fn wanted(&mut self) -> Option<(ConfigVersion, FloatingAddresses)> {
         let current = self.config.borrow_and_update().clone()?;
         let settings = current.config.as_ref().ok()?.settings(&self.name, Role::ControlPlane);
-        Some(settings.kubernetes.api_access.floating)
+        Some((current.version, settings.kubernetes.api_access.floating))
     }
 }

@@ -19,6 +19,8 @@ use crate::api::hello::neighbours::NeighbourGreeter;
 use crate::api::operator::{self, OperatorContext};
 use crate::audit::file as audit_file;
 use crate::config::{source, trial};
+use crate::disruption::participant::Participant;
+use crate::disruption::reprieve;
 use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
@@ -101,7 +103,7 @@ impl MemberRuntime {
         unit.start(member_tasks, &group, &self.status, &self.node)?;
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
-        let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+        let MemberTasks { tasks, stop, .. } = member_tasks;
         tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
         let neighbours = NeighbourGreeter {
             endpoint: self.endpoint.clone(),
@@ -111,17 +113,33 @@ impl MemberRuntime {
             group: group.clone(),
         };
         tasks.spawn("neighbours", neighbours.run(stop.clone()));
-        let observe = || RolloutObserver::new(&group, &self.participant);
-        let (observer, fatal) = (observe(), fatal_sender.clone());
-        tasks.spawn("scrub", scrub::run(observe(), self.status.clone(), fatal, stop.clone()));
         let context =
             OperatorContext::new(group.clone(), self.node_calls, self.api_calls, gossip.liveness());
-        let (context, port) = (Arc::new(context), self.operator_port);
-        tasks.spawn("rollout", rollout::run(Arc::clone(&context), observer, stop.clone()));
-        let serve = operator::serve(port, group, server_certificate, context, stop.clone());
+        let context = Arc::new(context);
+        let survey = operator::survey::run(Arc::clone(&context), self.status.clone(), stop.clone());
+        tasks.spawn("survey", survey);
+        let (port, operators) = (self.operator_port, Arc::clone(&context));
+        let serve =
+            operator::serve(port, group.clone(), server_certificate, operators, stop.clone());
         tasks.spawn("operators", serve);
+        guard_disruptions(member_tasks, &group, &self.participant, context, &self.status);
         Ok(())
     }
+}
+
+/// Starts the tasks that decide when a node may go down.
+fn guard_disruptions(
+    member_tasks: &mut MemberTasks,
+    group: &RaftGroup,
+    own: &Arc<Participant>,
+    operators: Arc<OperatorContext>,
+    status: &StatusWriter,
+) {
+    let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+    let observe = || RolloutObserver::new(group, own);
+    tasks.spawn("rollout", rollout::run(operators, observe(), stop.clone()));
+    tasks.spawn("scrub", scrub::run(observe(), status.clone(), fatal_sender.clone(), stop.clone()));
+    tasks.spawn("reprieve", reprieve::run(Arc::clone(own), group.clone(), stop.clone()));
 }
 
 /// Starts the tasks that read the configuration in the state, and end its trials.

@@ -45,9 +45,9 @@ pub async fn run(
     observer: RolloutObserver,
     stop: CancellationToken,
 ) {
-    let holds = stop.run_until_cancelled(Box::pin(holds::run(observer.without_history())));
+    let holds = stop.run_until_cancelled(Box::pin(holds::run(observer.onlooker())));
     let members = Arc::clone(&operators);
-    let converging = convergence::run(observer.without_history(), move || members.liveness());
+    let converging = convergence::run(observer.onlooker(), move || members.liveness());
     let converging = stop.run_until_cancelled(Box::pin(converging));
     tokio::join!(holds, converging, Box::pin(run_rollouts(operators, observer, &stop)));
 }
@@ -58,7 +58,7 @@ async fn run_rollouts(
     stop: &CancellationToken,
 ) {
     let group = observer.group().clone();
-    let mut observer = observer.with_history();
+    let mut observer = observer.for_controller();
     let mut safeguards = Safeguards::new(&observer.own().node, group.clone());
     let mut states = group.watch_state();
     loop {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_messages::AuditAction;
 use muster_types::{NodeId, UnixMillis};
 
-use super::SlotClaim;
+use super::{Disruption, Rollout, SlotClaim};
 use crate::etcd::EtcdMemberPhase;
 use crate::{ClusterState, QuorumEvidence};
 
@@ -20,8 +20,10 @@ pub struct RolloutObservation {
     /// The nodes that answered, of those that were asked: the control plane, and the nodes of the rollout
     /// that matter now.
     pub nodes: BTreeMap<NodeId, NodeHealth>,
-    /// etcd's alarms, or the reason why they are unknown.
+    /// etcd's alarms apart from NOSPACE, or the reason why they are unknown.
     pub alarms: Vec<String>,
+    /// etcd has the alarm NOSPACE.
+    pub is_etcd_full: bool,
     /// The nodes that wait for the slot, and could not use it now.
     pub unprepared: BTreeMap<NodeId, DisruptionBlocker>,
     /// The nodes on which the release of a plan has failed before, with the reason.
@@ -91,6 +93,37 @@ pub fn obstacles(
     node: &NodeId,
     (settle, allow_outage): (SettleTime, bool),
 ) -> Vec<String> {
+    obstacles_under(
+        GateRules { settle, allow_outage, allow_full_etcd: false },
+        state,
+        observed,
+        node,
+    )
+}
+
+/// What the gate asks of one disruption.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GateRules {
+    settle: SettleTime,
+    allow_outage: bool,
+    allow_full_etcd: bool,
+}
+
+impl GateRules {
+    pub(super) fn of(rollout: &Rollout, settle: SettleTime) -> Self {
+        // A restart writes nothing to etcd, and it is the way to a larger quota.
+        let allow_full_etcd =
+            matches!(rollout.disruption, Disruption::RestartNode | Disruption::RestartUnit { .. });
+        Self { settle, allow_outage: !rollout.needs_majority(), allow_full_etcd }
+    }
+}
+
+pub(super) fn obstacles_under(
+    GateRules { settle, allow_outage, allow_full_etcd }: GateRules,
+    state: &ClusterState,
+    observed: &RolloutObservation,
+    node: &NodeId,
+) -> Vec<String> {
     let mut found = Vec::new();
     let name = |id: &NodeId| state.name_or_id(id);
     if !observed.nodes.contains_key(node) {
@@ -118,6 +151,9 @@ pub fn obstacles(
         found.extend(problem.map(|problem| format!("{} {problem}", name(other))));
     }
     found.extend(observed.alarms.iter().cloned());
+    if observed.is_etcd_full && !allow_full_etcd {
+        found.push("etcd has the alarm NOSPACE".to_owned());
+    }
     let diverged =
         state.diverged().map(|(id, _)| format!("{} has another state than the others", name(id)));
     found.extend(diverged);
@@ -148,7 +184,7 @@ fn lost_majorities(
 
 /// Returns true if the node that has the slot waits because no majority would remain without it.
 pub fn holder_lacks_majority(state: &ClusterState, observed: &RolloutObservation) -> bool {
-    state.rollout().is_some_and(|rollout| !rollout.options.allow_outage)
+    state.rollout().is_some_and(|rollout| rollout.needs_majority())
         && state
             .holder_before_second_gate()
             .is_some_and(|node| !lost_majorities(state, observed, &node).is_empty())
@@ -160,8 +196,11 @@ pub fn obstacles_of_holder(
     observed: &RolloutObservation,
     node: &NodeId,
 ) -> Vec<String> {
-    let allow_outage = state.rollout().is_some_and(|rollout| rollout.options.allow_outage);
-    obstacles(state, observed, node, (SettleTime(Duration::ZERO), allow_outage))
+    let settle = SettleTime(Duration::ZERO);
+    match state.rollout() {
+        Some(rollout) => obstacles_under(GateRules::of(rollout, settle), state, observed, node),
+        None => obstacles(state, observed, node, (settle, false)),
+    }
 }
 
 /// Returns the reason why a repair must not stop a control-plane node; `is_lasting`: for good. A group that has no

@@ -237,6 +237,7 @@ impl World {
             evidence,
             nodes,
             alarms: Vec::new(),
+            is_etcd_full: false,
             unprepared: [].into(),
             denied: [].into(),
         }

@@ -191,6 +191,7 @@ impl Model {
             evidence,
             nodes,
             alarms: Vec::new(),
+            is_etcd_full: false,
             unprepared: [].into(),
             denied: [].into(),
         }

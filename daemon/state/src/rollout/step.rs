@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_types::{NodeId, UnixMillis};
 
+use super::gate::{GateRules, obstacles_under};
 use super::{
     Disruption, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout, RolloutNode, RolloutObservation,
     RolloutPhase, SettleTime, convergence, late_failure, obstacles, obstacles_of_holder, window,
@@ -199,10 +200,10 @@ fn next_grant(
     let conditions: Vec<_> =
         closed.into_iter().chain(state.missing_release(rollout).or(preparing)).collect();
     next.sort_by_key(|node| *node == leader);
-    let options = (rollout.settle_before_grant(), rollout.options.allow_outage);
+    let rules = GateRules::of(rollout, rollout.settle_before_grant());
     let mut reasons = Vec::new();
     for node in next {
-        let found = obstacles(state, observed, &node, options);
+        let found = obstacles_under(rules, state, observed, &node);
         if !conditions.is_empty() {
             return Err([conditions, found].concat());
         }

@@ -308,6 +308,7 @@ pub(super) fn observed() -> RolloutObservation {
         evidence,
         nodes,
         alarms: Vec::new(),
+        is_etcd_full: false,
         unprepared: BTreeMap::new(),
         denied: BTreeMap::new(),
     }
@@ -348,9 +349,7 @@ fn every_obstacle_is_named() {
         observed.nodes.get_mut(&id(3)).unwrap().ready_for = Duration::from_millis(2_500);
     };
     assert_eq!(check(state, &restarted, 2), "node-3 has been ready for 2.5 s of 10.0 s");
-    let alarm = |observed: &mut RolloutObservation| {
-        observed.alarms.push("etcd has the alarm NOSPACE".into());
-    };
+    let alarm = |observed: &mut RolloutObservation| observed.is_etcd_full = true;
     assert_eq!(check(state, &alarm, 2), "etcd has the alarm NOSPACE");
 
     let mut joining = cluster();
@@ -378,6 +377,27 @@ fn one_of_two_control_plane_nodes_is_needed() {
     };
     assert!(check(false).contains("without node-2, 1 of 2 voters of Raft would answer"));
     assert!(!check(true).contains("voters"));
+}
+
+/// The bugs: a full etcd held back the rollout of its quota, and a restart of kubelet needed `--allow-outage`.
+#[test]
+fn the_gate_asks_only_for_what_the_disruption_needs() {
+    let is_granted = |mut replica: TestReplica, disruption, observed: &RolloutObservation| {
+        let start = StartRollout::new(1, disruption, options(), vec![id(2)], by(OPERATOR));
+        replica.done(Command::StartRollout(Box::new(start)));
+        let next = next_step(&replica.state, last(&replica), observed, replica.now);
+        matches!(next, RolloutDecision::Propose(RolloutStep::Grant { .. }))
+    };
+    let restart = |unit: &str| Disruption::RestartUnit { unit: unit.to_owned() };
+    let full = RolloutObservation { is_etcd_full: true, ..observed() };
+    assert!(is_granted(cluster(), restart("etcd"), &full));
+    assert!(!is_granted(cluster(), Disruption::Reboot { os: None }, &full));
+
+    let mut two = observed();
+    (two.evidence.voters, two.evidence.acknowledged) = ([1, 2].map(id).into(), [id(2)].into());
+    let units = ["kubelet", "kube-apiserver", "etcd"];
+    let granted = units.map(|unit| is_granted(TestReplica::with_etcd(2), restart(unit), &two));
+    assert_eq!(granted, [true, false, false]);
 }
 
 #[test]

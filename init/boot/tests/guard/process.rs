@@ -62,3 +62,15 @@ fn a_missing_program_may_appear_later() {
     fs::remove_file(machine.path("musterd")).unwrap();
     assert_eq!(machine.start().wait().code(), Some(75));
 }
+
+/// `sleep` stands for a `musterd` whose threads are all blocked.
+#[test]
+fn a_program_whose_heartbeats_end_is_killed_and_one_that_never_sends_any_is_not() {
+    let (silent, hung) = (
+        TestMachine::with_installed(GOOD),
+        TestMachine::with_installed("kill -URG $PPID; exec sleep 600"),
+    );
+    let (kept, mut init) = (silent.start(), hung.start());
+    assert_eq!(init.wait().code(), Some(137));
+    kept.stop();
+}

@@ -48,6 +48,22 @@ impl crate::machine::InitProcess {
     }
 }
 
+/// The bug: a trial fell back while another voter was down, which cost the quorum.
+#[test]
+fn a_trial_outlasts_its_time_only_while_it_asks_for_reprieves() {
+    let machine = TestMachine::with_installed(GOOD);
+    let outlasted = machine.path("outlasted");
+    let asks = "for _ in $(seq 50); do kill -WINCH $PPID; sleep 0.2; done";
+    machine.switch_to(
+        &format!("{asks}; touch {}; {GOOD}", outlasted.display()),
+        Duration::from_secs(5),
+    );
+    let init = machine.start();
+    machine.until_starts(&["a", "installed"]);
+    assert!(outlasted.exists());
+    init.stop();
+}
+
 #[test]
 fn a_release_that_ends_by_itself_is_given_up_after_three_starts() {
     let machine = TestMachine::with_installed(GOOD);

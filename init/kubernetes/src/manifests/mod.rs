@@ -7,6 +7,7 @@ mod store;
 
 use std::collections::BTreeMap;
 
+use hyper::StatusCode;
 use muster_types::kubernetes::{ManifestObject, ObjectName};
 use serde_json::json;
 use tracing::{info, warn};
@@ -17,8 +18,10 @@ use self::inventory::{Inventory, Record};
 use self::store::StoredInventory;
 use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};
 
+const DEFINITION: &str = "CustomResourceDefinition";
+
 /// Kinds that other objects need.
-const FIRST_KINDS: [&str; 2] = ["Namespace", "CustomResourceDefinition"];
+const FIRST_KINDS: [&str; 2] = ["Namespace", DEFINITION];
 
 /// The key of a problem that belongs to no manifest.
 pub const ALL_MANIFESTS: &str = "manifests";
@@ -28,8 +31,36 @@ pub const ALL_MANIFESTS: &str = "manifests";
 pub struct Manifests {
     /// Each object with the name of its manifest, in their order.
     pub objects: Vec<(String, ManifestObject)>,
-    /// Reason by the name of each manifest that cannot be used. With any, nothing is deleted.
-    pub problems: BTreeMap<String, String>,
+    /// The manifests that cannot be used. With any, nothing is deleted.
+    pub problems: ManifestProblems,
+}
+
+/// The first problem of each manifest, by its name.
+#[derive(Debug, Clone, Default)]
+pub struct ManifestProblems {
+    /// Those that time may solve, such as a webhook that has not started.
+    pub passing: BTreeMap<String, String>,
+    pub lasting: BTreeMap<String, String>,
+}
+
+impl ManifestProblems {
+    /// Notes a problem, unless the manifest has one that is as serious.
+    pub fn add(&mut self, manifest: &str, why: String, may_pass: bool) {
+        if !may_pass {
+            self.passing.remove(manifest);
+            self.lasting.entry(manifest.to_owned()).or_insert(why);
+        } else if !self.has(manifest) {
+            self.passing.insert(manifest.to_owned(), why);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.passing.is_empty() && self.lasting.is_empty()
+    }
+
+    fn has(&self, manifest: &str) -> bool {
+        self.passing.contains_key(manifest) || self.lasting.contains_key(manifest)
+    }
 }
 
 /// One pass over the manifests.
@@ -37,7 +68,9 @@ struct Pass<'a> {
     client: &'a mut KubernetesApiClient,
     discovery: Discovery,
     inventory: Inventory,
-    problems: BTreeMap<String, String>,
+    problems: ManifestProblems,
+    /// The manifests define kinds, which the API serves only a moment later.
+    defines_kinds: bool,
 }
 
 /// Makes one pass for the cluster with this id. `epoch` changes with each restore or recovery. Returns
@@ -49,7 +82,7 @@ pub async fn reconcile(
     client: &mut KubernetesApiClient,
     (cluster, epoch): (&str, &str),
     manifests: &Manifests,
-) -> Result<BTreeMap<String, String>, ApiError> {
+) -> Result<ManifestProblems, ApiError> {
     let mut stored = StoredInventory::read(client, cluster).await?;
     let mut inventory = stored.inventory.clone();
     inventory.enter_epoch(epoch, manifests.objects.iter().map(|(_, object)| object));
@@ -68,7 +101,9 @@ pub async fn reconcile(
         written => written?,
     }
     let problems = manifests.problems.clone();
-    let mut pass = Pass { client, discovery: Discovery::default(), inventory, problems };
+    let defines_kinds = manifests.objects.iter().any(|(_, object)| object.name.kind == DEFINITION);
+    let mut pass =
+        Pass { client, discovery: Discovery::default(), inventory, problems, defines_kinds };
     let result = pass.run(&changed, manifests).await;
     stored.write(pass.client, &pass.inventory).await?;
     result.map(|()| pass.problems)
@@ -99,8 +134,10 @@ impl Pass<'_> {
         for (manifest, object) in
             manifests.objects.iter().filter(|(_, object)| !self.inventory.has(object))
         {
-            let twice = || format!("{} is listed twice, in two forms", object.name);
-            self.problems.entry(manifest.clone()).or_insert_with(twice);
+            if !self.problems.has(manifest) {
+                let twice = format!("{} is listed twice, in two forms", object.name);
+                self.problems.add(manifest, twice, false);
+            }
         }
         if !self.problems.is_empty() {
             return Ok(());
@@ -122,6 +159,14 @@ impl Pass<'_> {
         object: &ObjectName,
         error: ChangeError,
     ) -> Result<(), ApiError> {
+        let may_pass = match &error {
+            ChangeError::Api(ApiError::Refused { status, .. }) => {
+                status.is_server_error()
+                    || [StatusCode::CONFLICT, StatusCode::TOO_MANY_REQUESTS].contains(status)
+            }
+            ChangeError::UnknownKind => self.defines_kinds,
+            ChangeError::Api(ApiError::NoAnswer(_)) | ChangeError::Terminating => true,
+        };
         let why = match error {
             // The message may repeat a value, and readers see it.
             ChangeError::Api(ApiError::Refused { status, .. }) if object.kind == "Secret" => {
@@ -132,9 +177,7 @@ impl Pass<'_> {
             }
             error => error.to_string(),
         };
-        self.problems
-            .entry(manifest.to_owned())
-            .or_insert(format!("cannot {verb} {object}: {why}"));
+        self.problems.add(manifest, format!("cannot {verb} {object}: {why}"), may_pass);
         Ok(())
     }
 

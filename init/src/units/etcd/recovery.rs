@@ -4,12 +4,17 @@
 //! revisions. So etcd first runs once where no client finds it, until it has taken a Raft snapshot. Its
 //! database is complete then, and later members get that database instead of the log.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use muster_backup::{BackupError, REVISION_STEP, raise_revision, read_revision};
+use muster_backup::{
+    BackupError, REVISION_STEP, copy_with_checksum, raise_revision, read_revision,
+};
+use muster_files::{PRIVATE_MODE, PendingFile};
+use muster_types::error::chain;
 use tracing::{info, warn};
 
 use super::corruption_checks;
@@ -23,6 +28,12 @@ use crate::supervisor::{CommandSpec, TemporaryProcess};
 
 /// Time limit for etcd to load 8 GiB and apply its log. The next start tries again.
 const TIMEOUT: Duration = Duration::from_mins(15);
+
+/// Name of the snapshot in the state directory that has the data from before the last recovery.
+const COPY: &str = "etcd-before-recovery.snapshot";
+
+/// Bytes that the copy leaves for the logs of etcd and Raft.
+const RESERVE: u64 = 256 << 20;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -66,6 +77,15 @@ pub(super) fn run(
     if begun.is_some_and(|begun| begun.is_over(term)) {
         return Ok(());
     }
+    if begun.is_none() {
+        let copy = dir.root().with_file_name(COPY);
+        match save_copy(&database, &copy) {
+            Ok(()) => info!(path = %copy.display(), "etcd's data are saved before the recovery"),
+            Err(error) => {
+                warn!(error = chain(&error), "etcd's data are not saved before the recovery");
+            }
+        }
+    }
     let write = |from_term, revision| {
         let timeline = begun.map_or(timeline, |begun| begun.timeline);
         let mut record = record.clone();
@@ -82,6 +102,18 @@ pub(super) fn run(
     raise_revision(&database, revision)?;
     info!(revision, "raised and compacted etcd's revision");
     Ok(write(None, None)?)
+}
+
+/// Saves a database as a snapshot, if that leaves as much space again.
+fn save_copy(database: &Path, to: &Path) -> io::Result<()> {
+    let (file, disk) = (File::open(database)?, rustix::fs::statvfs(database)?);
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < 2 * file.metadata()?.len() + RESERVE {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    let copy = PendingFile::create(to, PRIVATE_MODE)?;
+    copy_with_checksum(file, &copy.handle()?)?;
+    copy.commit()?;
+    Ok(())
 }
 
 /// Runs etcd without its other members and without clients, until it has a snapshot from after its election.

@@ -10,10 +10,15 @@ use muster_boot::{BootEvent, BootSlot, PLANNED_RESTART};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::report::report;
 use crate::signals::SignalHandlers;
+use crate::watchdog::{CHECK_INTERVAL, ProcessSample, Watchdog};
 
 /// Time between SIGTERM and SIGKILL for a program that was not confirmed.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// Time that a trial has at least after a reprieve. It covers one that is lost or late.
+const REPRIEVE_TIME: Duration = Duration::from_secs(20);
 
 /// Exit code of a program that is killed by signal N: this and N, as shells have it.
 const KILLED: i32 = 128;
@@ -50,16 +55,34 @@ pub(crate) fn run(
     is_confirmed: impl Fn() -> bool,
 ) -> io::Result<ChildExit> {
     let started = Instant::now();
+    // They would be those of the program before.
+    signals.take_heartbeat()?;
+    signals.take_reprieve()?;
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => return Ok(not_started(slot, command, &error)),
     };
     let mut until = limit.map(|limit| started + limit);
     let mut is_requested = false;
+    // `None` until the first heartbeat: version 0.1.0 sends none.
+    let mut watchdog = None;
+    let mut next_check = started + CHECK_INTERVAL;
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(end_of(slot, status, is_requested, started.elapsed()));
         }
+        if Instant::now() >= next_check {
+            next_check = Instant::now() + CHECK_INTERVAL;
+            if signals.take_heartbeat()? {
+                watchdog = Some(Watchdog::default());
+            } else if !is_requested && watchdog.as_mut().is_some_and(|dog| hangs(dog, &child)) {
+                return kill_hung(&mut child, slot, started.elapsed());
+            }
+        }
+        if signals.take_reprieve()? {
+            until = until.map(|until| until.max(Instant::now() + REPRIEVE_TIME));
+        }
+        let pause = next_check.saturating_duration_since(Instant::now());
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         if left.is_some_and(|left| left.is_zero()) {
             if !is_confirmed() {
@@ -72,12 +95,27 @@ pub(crate) fn run(
                 });
             }
             until = None;
-        } else if let Some(signal) = signals.wait(left)? {
+        } else if let Some(signal) = signals.wait(Some(left.unwrap_or(pause).min(pause)))? {
             // The service manager has a time limit of its own.
             (is_requested, until) = (true, None);
             send(&child, signal);
         }
     }
+}
+
+fn hangs(watchdog: &mut Watchdog, child: &Child) -> bool {
+    let sample = ProcessSample::of(Pid::from_child(child).as_raw_nonzero().get());
+    sample.is_some_and(|sample| watchdog.on_silence(&sample))
+}
+
+/// Ends a program that would not handle a signal. That counts as a crash.
+fn kill_hung(child: &mut Child, slot: BootSlot, ran: Duration) -> io::Result<ChildExit> {
+    report("musterd hangs; killing it");
+    child.kill()?;
+    child.wait()?;
+    let code = u8::try_from(KILLED + Signal::KILL.as_raw()).unwrap_or(u8::MAX);
+    let reason = format!("it hung after {} s", ran.as_secs());
+    Ok(ChildExit::Failed { code, event: BootEvent::Ended { slot, ran, reason, is_final: false } })
 }
 
 /// Stops a program whose time is up. Returns true if `muster-init` was asked to stop meanwhile.

@@ -6,6 +6,7 @@ mod child;
 mod guard;
 mod report;
 mod signals;
+mod watchdog;
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;

@@ -1,9 +1,10 @@
-//! Signals that `muster-init` waits for: the end of its child, and requests to stop.
+//! Signals that `muster-init` waits for: the end of its child, its heartbeats, and requests to stop.
 
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use muster_boot::{HEARTBEAT, REPRIEVE};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -14,6 +15,8 @@ use signal_hook::low_level::pipe;
 #[derive(Debug)]
 pub(crate) struct SignalHandlers {
     sockets: [(Option<Signal>, UnixStream); 3],
+    heartbeats: UnixStream,
+    reprieves: UnixStream,
 }
 
 impl SignalHandlers {
@@ -29,13 +32,28 @@ impl SignalHandlers {
             (Some(Signal::TERM), socket(SIGTERM)?),
             (Some(Signal::INT), socket(SIGINT)?),
         ];
-        Ok(Self { sockets })
+        Ok(Self {
+            sockets,
+            heartbeats: socket(HEARTBEAT.as_raw())?,
+            reprieves: socket(REPRIEVE.as_raw())?,
+        })
+    }
+
+    /// Returns true if a heartbeat has arrived since the last call.
+    pub(crate) fn take_heartbeat(&mut self) -> io::Result<bool> {
+        drain(&mut self.heartbeats)
+    }
+
+    /// Returns true if a reprieve has arrived since the last call.
+    pub(crate) fn take_reprieve(&mut self) -> io::Result<bool> {
+        drain(&mut self.reprieves)
     }
 
     /// Waits for a signal. Returns the one that asks to stop; `None` if a child has ended, or if the time is
     /// up. May return `None` too early.
     pub(crate) fn wait(&mut self, limit: Option<Duration>) -> io::Result<Option<Signal>> {
         let limit = limit.map(Timespec::try_from).transpose().map_err(io::Error::other)?;
+        // Heartbeats and reprieves interrupt the call.
         let mut polled: Vec<_> =
             self.sockets.iter().map(|(_, socket)| PollFd::new(socket, PollFlags::IN)).collect();
         match poll(&mut polled, limit.as_ref()) {

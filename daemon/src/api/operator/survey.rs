@@ -1,0 +1,48 @@
+//! Evaluates the conditions of `health` for the metrics, so that each can raise an alert. A scrape asks no other node.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_messages::operator as wire;
+use muster_state::AuditActor;
+use muster_state::feature_level::SURVEYS;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::OperatorContext;
+use super::access::cluster_key;
+use super::context::CallContext;
+use crate::status::{NodeStatus, StatusWriter};
+
+const INTERVAL: Duration = Duration::from_mins(1);
+
+/// Time limit of one evaluation, as an operator would set it. It bounds the calls in a large cluster.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs until `stop`. Does nothing while this node has no metrics port.
+pub async fn run(context: Arc<OperatorContext>, status: StatusWriter, stop: CancellationToken) {
+    let (mut reader, mut changes) = (status.reader(), context.group.watch_state());
+    let is_wanted = |node: &NodeStatus| node.telemetry.metrics_listener.is_some();
+    stop.run_until_cancelled(Box::pin(async {
+        changes.wait_for(|state| state.feature_level() >= SURVEYS).await.map(drop).ok();
+        loop {
+            if !reader.get(is_wanted) {
+                status.set_surveyed(Vec::new());
+                reader.wait_until(is_wanted).await;
+            }
+            let caller = CallContext {
+                key: cluster_key(),
+                actor: AuditActor::Cluster,
+                address: Ipv4Addr::LOCALHOST.into(),
+                node: None,
+                deadline: Some(Instant::now() + TIMEOUT),
+                request: None,
+            };
+            let health = context.health(&caller, wire::HealthRequest {}).await;
+            status.set_surveyed(health.unwrap_or_default().checks);
+            sleep(INTERVAL).await;
+        }
+    }))
+    .await;
+}

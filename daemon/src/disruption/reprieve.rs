@@ -1,0 +1,58 @@
+//! Holds back the fallback of a release on trial while another voter is away. A trial that reaches no leader may have
+//! broken the quorum itself, and gets no reprieve.
+
+use std::sync::Arc;
+
+use muster_boot::{BootPhase, HEARTBEAT_INTERVAL, REPRIEVE, signal_init};
+use muster_state::QuorumEvidence;
+use muster_types::NodeId;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::participant::Participant;
+use crate::config::voters;
+use crate::raft::RaftGroup;
+
+/// Runs until `stop`. A trial begins only with a start of `musterd`.
+pub async fn run(own: Arc<Participant>, group: RaftGroup, stop: CancellationToken) {
+    stop.run_until_cancelled(Box::pin(async {
+        let slots = || own.executor.upgrades.status();
+        while slots().await.is_some_and(|it| matches!(it.phase, BootPhase::OnTrial { .. })) {
+            if voters::observe(&group).await.is_ok_and(|found| is_needed(&group.me(), &found)) {
+                signal_init(REPRIEVE);
+            }
+            sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }))
+    .await;
+    stop.cancelled().await;
+}
+
+/// Returns true if this node serves in a group, of Raft or of etcd, from which another voter is missing.
+fn is_needed(me: &NodeId, evidence: &QuorumEvidence) -> bool {
+    [QuorumEvidence::answers, QuorumEvidence::etcd_answers].iter().any(|answers| {
+        answers(evidence, me) && !evidence.voters.iter().all(|voter| answers(evidence, voter))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_state::fixtures::id;
+
+    use super::*;
+
+    #[test]
+    fn a_trial_stays_only_while_it_stands_in_for_another_voter() {
+        let stays = |acknowledged: &[u8], etcd_silent: &[u8]| {
+            let evidence = QuorumEvidence {
+                leader: id(1),
+                voters: [1, 2, 3].map(id).into(),
+                acknowledged: acknowledged.iter().copied().map(id).collect(),
+                etcd_silent: etcd_silent.iter().copied().map(id).collect(),
+            };
+            is_needed(&id(2), &evidence)
+        };
+        assert!(stays(&[2], &[3]) && stays(&[2, 3], &[3]));
+        assert!(!stays(&[2, 3], &[]) && !stays(&[3], &[]) && !stays(&[2, 3], &[2, 3]));
+    }
+}
