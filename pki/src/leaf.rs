@@ -231,7 +231,12 @@ fn check(
     if !(1..=longest).contains(&common_name.len()) || common_name.chars().any(char::is_control) {
         return Err(IssueError::CommonName);
     }
-    if !authority.validity().contains_period(&validity) {
+    let mut allowed = authority.validity();
+    if found == AuthorityKind::Machine {
+        // Nodes and `musterctl` do not check the dates of a root. Without these leaves, no admin could rotate it.
+        allowed.not_after = validity.not_after;
+    }
+    if !allowed.contains_period(&validity) {
         return Err(IssueError::OutsideAuthorityValidity { profile: name, authority: found });
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_types::etcd::EtcdMemberId;
-use muster_units::units::etcd::client::{AlarmKind, RaisedEtcdAlarm};
+use muster_units::units::etcd::client::{AlarmKind, MemberClient, RaisedEtcdAlarm};
 use tonic::Status;
 
 /// Separates an alarm from the member that has it, in the errors of a member's status.
@@ -63,6 +63,15 @@ pub(crate) fn readable(errors: Vec<String>, state: &ClusterState) -> Vec<String>
         .filter_map(|(_, record)| Some((record.phase.member_id()?, record.peer.name.to_string())));
     let names: BTreeMap<_, _> = names.collect();
     errors.into_iter().map(|error| describe(&error, &names).unwrap_or(error)).collect()
+}
+
+/// Asks a member for a CORRUPT alarm of any member, and describes it. `None` if it does not answer.
+pub(crate) async fn corruption(
+    member: &MemberClient,
+    state: &ClusterState,
+) -> Option<Option<String>> {
+    let (errors, kind) = (member.status().await.ok()?.errors, AlarmKind::Corrupt.to_string());
+    Some(readable(errors, state).into_iter().find(|error| error.starts_with(&kind)))
 }
 
 /// Returns true for an alarm that [`readable`] has described.

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use muster_units::units::etcd::client::AlarmKind;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -19,14 +18,12 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Publishes what the API server waits for. Without an answer, the last one holds. Runs until it is dropped.
 pub(super) async fn run(group: RaftGroup, obstacle: watch::Sender<Option<String>>) {
-    let (mut clients, kind) = (EtcdClients::default(), AlarmKind::Corrupt.to_string());
+    let mut clients = EtcdClients::default();
     loop {
         let state = group.state();
         if let Ok(member) = clients.member(&state, &group.me(), clock::now())
-            && let Ok(status) = member.status().await
+            && let Some(alarm) = alarms::corruption(&member, &state).await
         {
-            let errors = alarms::readable(status.errors, &state);
-            let alarm = errors.iter().find(|error| error.starts_with(&kind));
             obstacle.send_replace(alarm.map(|alarm| {
                 format!("the end of etcd's {alarm}, whose data may be wrong; see `musterctl etcd alarms`")
             }));

@@ -108,12 +108,16 @@ fn a_leaf_comes_only_from_the_authority_of_its_profile() {
 }
 
 #[test]
-fn a_leaf_is_issued_and_ends_within_the_validity_of_its_authority() {
+fn only_the_machine_authority_issues_after_its_end_and_none_before_its_start() {
     use crate::authority::{BACKDATE, LIFETIME};
-    for wrong in [now() - BACKDATE - Duration::from_secs(1), now() + LIFETIME] {
-        let (_, leaf) = issue_node(Role::Worker, wrong);
-        assert!(matches!(leaf, Err(IssueError::OutsideAuthorityValidity { .. })), "{leaf:?}");
-    }
+    let (_, early) = issue_node(Role::Worker, now() - BACKDATE - Duration::from_secs(1));
+    assert!(matches!(early, Err(IssueError::OutsideAuthorityValidity { .. })), "{early:?}");
+    issue_node(Role::Worker, now() + 2 * LIFETIME).1.unwrap();
+    let profile =
+        CertificateProfile::EtcdClient { common_name: "a".to_owned(), lifetime: BACKDATE };
+    let key = KeyPair::generate().public();
+    let late = issue(&authority(AuthorityKind::Etcd), &profile, &key, now() + LIFETIME);
+    assert!(matches!(late, Err(IssueError::OutsideAuthorityValidity { .. })), "{late:?}");
 }
 
 #[test]

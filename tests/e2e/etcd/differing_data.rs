@@ -48,16 +48,6 @@ fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
         })?;
         cluster.etcd_put("served", "still")?;
 
-        let snapshot = |name: &str| {
-            let file = lab.dir().join(name).display().to_string();
-            cluster.ctl(&["etcd", "snapshot", &file, "-n", "cp-1"])
-        };
-        snapshot("before.db")?.success()?;
-        cluster.raise_etcd_alarm("cp-2", "CORRUPT")?;
-        let doubted = snapshot("during.db")?;
-        ensure!(doubted.code == Some(3) && lab.dir().join("during.db").exists(), "{doubted:?}");
-        cluster.run("etcd alarms --disarm-corrupt cp-2")?.success()?;
-
         cluster.stop("cp-2")?;
         for step in muster_tests::documented_steps::commands_under("A node's files are damaged")? {
             cluster.run_documented_step(&step, "cp-2").with_context(|| step.clone())?;
@@ -65,6 +55,43 @@ fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
         cluster.until_complete()?;
         cluster.until_shown("health", "etcd's members have the same data")?;
         cluster.until_healthy()?;
+        ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "the value is wrong");
+        Ok(())
+    });
+}
+
+/// The bug: one wrong member stopped all writes until an operator came.
+#[test]
+fn under_an_alarm_the_one_member_that_differs_is_set_aside_and_replaced() {
+    scenario("etcd-outlier", |lab| {
+        let mut cluster =
+            LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-2", "cp-3"]))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.etcd_put("key", VALUE)?;
+        let kept =
+            |name: &str| cluster.node(name).host.dir().join("state/etcd-set-aside/member/snap/db");
+        let kept = ["cp-1", "cp-2", "cp-3"].map(kept);
+
+        // An alarm without a difference is left to the operator.
+        cluster.raise_etcd_alarm("cp-2", "CORRUPT")?;
+        cluster.until_shown("logs musterd -n cp-2", "this node does not end it")?;
+        let file = lab.dir().join("doubted.db");
+        let doubted = cluster.ctl(&["etcd", "snapshot", &file.display().to_string()])?;
+        ensure!(doubted.code == Some(3) && file.exists(), "{doubted:?}");
+        cluster.run("etcd alarms --disarm-corrupt cp-2")?.success()?;
+
+        cluster.stop("cp-2")?;
+        flip_a_bit(&cluster, "cp-2")?;
+        cluster.start("cp-2")?;
+        cluster.until_shown("health", "cp-2 differ from those of cp-1 and cp-3")?;
+        // etcd names the member that differs from its leader, which may be a sound one.
+        cluster.raise_etcd_alarm("cp-3", "CORRUPT")?;
+        eventually("a write", || cluster.etcd_put("served", "again"))?;
+        cluster.until_healthy()?;
+        ensure!(kept.each_ref().map(|path| path.exists()) == [false, true, false]);
+        let address = cluster.node("cp-2").host.address();
+        let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");
         ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "the value is wrong");
         Ok(())
     });

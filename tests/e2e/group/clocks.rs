@@ -186,3 +186,22 @@ fn a_worker_whose_clock_is_hours_behind_keeps_its_certificate_and_connects_later
         cluster.until_healthy_within(RECOVERY)
     });
 }
+
+/// The bug: a cluster that was off when its machine CA ended refused everybody. etcd keeps the real clock, so it cannot
+/// take part.
+#[test]
+fn an_admin_gets_in_after_the_machine_ca_has_expired() {
+    scenario("expired-ca", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        set_clocks(&cluster, 0)?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.names().iter().try_for_each(|name| cluster.stop(name))?;
+        set_clocks(&cluster, 11 * 365 * DAY)?;
+        cluster.start_all()?;
+        eventually("the rotation", || cluster.run("pki rotate machine")?.success())?;
+        let rollouts = cluster.run("rollout list -o json")?.json()?;
+        ensure!(rollouts["rollouts"].as_array().is_some_and(|all| all.len() == 1), "{rollouts}");
+        Ok(())
+    });
+}

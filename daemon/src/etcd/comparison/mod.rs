@@ -1,6 +1,4 @@
-//! Comparison of the data of etcd's members, for `health`.
-//!
-//! etcd's own checks are off: their alarm ends all reads and writes, also on the sound members. See
+//! Comparison of the data of etcd's members, for `health` and for the replacement of a member. See
 //! `docs/decisions/0013-etcd-data-comparison.md`.
 
 mod verdict;
@@ -83,10 +81,10 @@ async fn compare(
     voters: BTreeSet<EtcdMemberId>,
 ) {
     let mut spent = Duration::ZERO;
-    let mut found = DataVerdict::of(&samples(&clients, &mut spent).await);
+    let mut found = DataVerdict::of(&samples(&clients, MAX_SIZE, &mut spent).await);
     if !found.sides.is_empty() {
         sleep(CONFIRMATION_DELAY).await;
-        if DataVerdict::of(&samples(&clients, &mut spent).await).sides != found.sides {
+        if DataVerdict::of(&samples(&clients, MAX_SIZE, &mut spent).await).sides != found.sides {
             found = DataVerdict::default();
         }
     }
@@ -97,14 +95,31 @@ async fn compare(
     });
 }
 
+/// Returns true if two comparisons, at any size, find that only this member differs, and that it has no newer data.
+/// `clients` are all voters.
+pub(crate) async fn is_lone_outlier(member: EtcdMemberId, clients: &[MemberClient]) -> bool {
+    for _ in 0..2 {
+        sleep(CONFIRMATION_DELAY).await;
+        let found = samples(clients, u64::MAX, &mut Duration::default()).await;
+        if found.len() < clients.len() || verdict::lone_outlier(&found) != Some(member) {
+            return false;
+        }
+    }
+    true
+}
+
 /// Hashes one member after the other, so that the others serve meanwhile. Adds that time to `spent`.
-async fn samples(clients: &[MemberClient], spent: &mut Duration) -> Vec<MemberSample> {
+async fn samples(
+    clients: &[MemberClient],
+    max_size: u64,
+    spent: &mut Duration,
+) -> Vec<MemberSample> {
     let statuses = join_all(clients.iter().map(MemberClient::status)).await;
     let mut members: Vec<_> =
         clients.iter().zip(statuses).filter_map(|(client, s)| Some((client, s.ok()?))).collect();
     // The first one's revision is asked of the others, so they must have it.
     members.sort_by_key(|(_, status)| status.revision);
-    let is_hashed = members.len() > 1 && members.iter().all(|(_, s)| s.db_size_in_use <= MAX_SIZE);
+    let is_hashed = members.len() > 1 && members.iter().all(|(_, s)| s.db_size_in_use <= max_size);
     let (start, mut samples) = (Instant::now(), Vec::<MemberSample>::new());
     for (client, MemberStatus { id, version, raft_applied_index, revision, .. }) in members {
         // Asked for the revision of a compaction, etcd 3.4 fails, and 3.5 returns the hash that it had then.

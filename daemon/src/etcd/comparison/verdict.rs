@@ -74,6 +74,18 @@ impl DataVerdict {
     }
 }
 
+/// Returns the one member that differs from all others, if those are at least two, equal, and not behind it.
+pub(super) fn lone_outlier(samples: &[MemberSample]) -> Option<EtcdMemberId> {
+    let sides = DataVerdict::of(samples).sides;
+    let alone = *sides.iter().find(|side| side.len() == 1)?.first()?;
+    let (own, others): (Vec<_>, Vec<_>) = samples.iter().cloned().partition(|it| it.id == alone);
+    let agree = others.len() > 1
+        && DataVerdict::of(&others).equal.len() == others.len()
+        && others.iter().all(|other| other.revision == others[0].revision);
+    let is_ahead = own.iter().any(|own| others.iter().any(|other| own.revision > other.revision));
+    (sides.len() == 2 && agree && !is_ahead).then_some(alone)
+}
+
 /// Groups the members by a key, and splits each group by a value.
 fn groups<K: Ord, V: Ord>(
     samples: &[MemberSample],
@@ -148,5 +160,22 @@ mod tests {
         assert_eq!(shown(&verdict, &[1, 4, 3]), None);
         verdict.update(with(sample(2, HASH)), &voters);
         assert_eq!(shown(&verdict, &[1, 2, 3]).unwrap(), "");
+    }
+
+    #[test]
+    fn only_a_member_that_is_alone_against_equal_ones_and_not_ahead_is_an_outlier() {
+        let outlier =
+            |second, third| lone_outlier(&[sample(1, HASH), second, third]).map(|id| id.0);
+        let (wrong, sound) = (sample(2, WRONG), sample(3, HASH));
+        assert_eq!(outlier(wrong.clone(), sound.clone()), Some(2));
+        assert_eq!(
+            outlier(MemberSample { revision: 8, ..sample(2, HASH) }, sound.clone()),
+            Some(2)
+        );
+        assert_eq!(outlier(sample(2, HASH), sound.clone()), None);
+        assert_eq!(outlier(MemberSample { revision: 10, ..wrong.clone() }, sound.clone()), None);
+        assert_eq!(outlier(wrong.clone(), sample(3, KeyValueHash { hash: 3, ..HASH })), None);
+        assert_eq!(outlier(wrong.clone(), MemberSample { hash: None, ..sound }), None);
+        assert_eq!(lone_outlier(&[sample(1, HASH), wrong]), None);
     }
 }

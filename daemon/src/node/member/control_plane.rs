@@ -25,7 +25,7 @@ use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
-use crate::etcd::{membership, peers};
+use crate::etcd::{membership, outlier, peers};
 use crate::machine::state_dir::StateDir;
 use crate::membership::{directory, founding, report};
 use crate::pki::operator_reset;
@@ -199,7 +199,7 @@ impl EtcdParts {
         member_tasks: &mut MemberTasks,
         group: &RaftGroup,
         status: &StatusWriter,
-        node: &LocalNode,
+        node: &Arc<LocalNode>,
     ) -> Result<(), FatalError> {
         let Self { binary, etcd_dir, restore } = self;
         let MemberTasks { tasks, stop, stop_etcd, .. } = member_tasks;
@@ -235,6 +235,7 @@ impl EtcdParts {
         let paths = Arc::clone(&node.paths);
         let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
         tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
+        tasks.spawn("etcd-outlier", outlier::run(group.clone(), Arc::clone(node), stop.clone()));
         let run = membership::run(group.clone(), status.clone(), stop.clone());
         tasks.spawn("etcd-membership", run);
         Ok(())

@@ -220,8 +220,8 @@ async fn connect(
     if let Some(node) = *node {
         if connected.is_err() {
             checks.on_unreachable(node);
-        } else if !checks.allows(node, name).await {
-            return Err(Refusal::OtherHistory(name.clone()));
+        } else {
+            checks.allow(node, name).await?;
         }
     }
     let unreachable =

@@ -9,8 +9,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
-/// Wait for the check of a member that accepts connections. etcd must work while either `musterd` hangs.
+use super::request::Refusal;
+
+/// Wait for the check of a member that accepts connections. Members that have been in touch since their last
+/// check must stay so while either `musterd` hangs.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum LastAnswer {
+    /// There is none, or the member has been away since and may have another disk.
+    #[default]
+    Unknown,
+    Agrees,
+    Conflicts,
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Check {
@@ -19,9 +31,8 @@ struct Check {
     deadline: Option<Instant>,
     /// Number of answers.
     answers: u64,
-    /// The last answer.
-    conflicts: bool,
-    /// True if a connection without the requested check is logged.
+    last: LastAnswer,
+    /// True if an overdue check is logged.
     is_logged: bool,
 }
 
@@ -47,15 +58,16 @@ impl HistoryChecks {
     /// Answers a request; `None` repeats the last answer. Returns whether that is a new conflict.
     pub fn answer(&self, node: NodeId, conflicts: Option<bool>) -> bool {
         let before = self.update(node, |check| {
-            let conflicts = conflicts.unwrap_or(check.conflicts);
-            *check = Check { conflicts, answers: check.answers + 1, ..Check::default() };
+            let conflicts = conflicts.unwrap_or(check.last == LastAnswer::Conflicts);
+            let last = if conflicts { LastAnswer::Conflicts } else { LastAnswer::Agrees };
+            *check = Check { last, answers: check.answers + 1, ..Check::default() };
         });
-        conflicts == Some(true) && !before.conflicts
+        conflicts == Some(true) && before.last != LastAnswer::Conflicts
     }
 
-    /// Requests a check, and returns whether etcd may connect. Without an answer in time, the last one holds.
-    /// Further connections do not wait for that request again.
-    pub(super) async fn allows(&self, node: NodeId, name: &NodeName) -> bool {
+    /// Requests a check, and fails unless etcd may connect. Without an answer in time, the last one holds for a member that
+    /// has not been away since. Further connections do not wait for that request again.
+    pub(super) async fn allow(&self, node: NodeId, name: &NodeName) -> Result<(), Refusal> {
         let mut deadline = Instant::now() + CHECK_TIMEOUT;
         let before = self.update(node, |check| {
             check.is_requested = true;
@@ -65,21 +77,33 @@ impl HistoryChecks {
         let answered = checks.wait_for(|checks| checks[&node].answers > before.answers);
         let is_overdue = timeout_at(deadline, answered).await.is_err();
         let check = self.update(node, |check| check.is_logged |= is_overdue);
-        if is_overdue && !check.conflicts && !check.is_logged {
-            warn!(peer = %name, "etcd connects without a comparison of histories; run `musterctl health`");
+        match check.last {
+            LastAnswer::Agrees => Ok(()),
+            LastAnswer::Conflicts => Err(Refusal::OtherHistory(name.clone())),
+            LastAnswer::Unknown => {
+                if !check.is_logged {
+                    warn!(peer = %name, "etcd waits for a comparison of histories; run `musterctl health`");
+                }
+                Err(Refusal::NotCompared(name.clone()))
+            }
         }
-        !check.conflicts
     }
 
-    /// Notes that the member accepts no connection. It may return with another disk, so an overdue check gets its time again.
+    /// Notes that the member accepts no connection. It may return with another disk, so it needs a new check.
     pub(super) fn on_unreachable(&self, node: NodeId) {
-        self.update(node, |check| (check.deadline, check.is_logged) = (None, false));
+        self.update(node, |check| {
+            (check.deadline, check.is_logged) = (None, false);
+            if check.last == LastAnswer::Agrees {
+                check.last = LastAnswer::Unknown;
+            }
+        });
     }
 
     /// Waits until the last answer about a node is a conflict.
     pub(super) async fn wait_for_conflict(&self, node: Option<NodeId>) {
         let conflicts = |checks: &BTreeMap<NodeId, Check>| {
-            node.and_then(|node| checks.get(&node)).is_some_and(|check| check.conflicts)
+            node.and_then(|node| checks.get(&node))
+                .is_some_and(|check| check.last == LastAnswer::Conflicts)
         };
         self.0.subscribe().wait_for(conflicts).await.ok();
     }
@@ -110,7 +134,7 @@ mod tests {
             let node = checks.next_request(&BTreeSet::new()).await;
             answer.map(|conflicts| checks.answer(node, Some(conflicts)))
         };
-        (tokio::join!(checks.allows(NODE, &name), owner).0, start.elapsed())
+        (tokio::join!(checks.allow(NODE, &name), owner).0.is_ok(), start.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
@@ -125,12 +149,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_node_delays_etcd_once_each_time_that_its_member_returns() {
+    async fn a_member_that_returns_gets_no_connection_until_its_node_has_answered() {
         let checks = HistoryChecks::default();
+        assert_eq!(connect(&checks, None).await, (false, CHECK_TIMEOUT));
+        checks.answer(NODE, Some(false));
         assert_eq!(connect(&checks, None).await, (true, CHECK_TIMEOUT));
         assert_eq!(connect(&checks, None).await, (true, Duration::ZERO));
         checks.on_unreachable(NODE);
-        tokio::time::advance(CHECK_TIMEOUT).await;
-        assert_eq!(connect(&checks, None).await, (true, CHECK_TIMEOUT));
+        assert_eq!(connect(&checks, None).await, (false, CHECK_TIMEOUT));
+        checks.answer(NODE, Some(false));
+        assert_eq!(connect(&checks, Some(false)).await, (true, Duration::ZERO));
     }
 }

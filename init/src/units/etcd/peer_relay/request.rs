@@ -59,6 +59,8 @@ pub(super) enum Refusal {
     UnknownPeer,
     #[error("409 {0} has another history than this node; see the log of musterd")]
     OtherHistory(NodeName),
+    #[error("503 {0} has not compared its history with this node's; see the log of musterd")]
+    NotCompared(NodeName),
     #[error("502 cannot connect to {name} at {address}: {source}")]
     Unreachable { name: NodeName, address: SocketAddr, source: io::Error },
 }
