@@ -95,6 +95,7 @@ fn run(outputs: &Outputs) -> Exit {
     }
     let stop = start(&args, &outputs.kept).or_else(|fatal| match fatal {
         FatalError::Removed(state_dir) if !args.check => {
+            heartbeat::until_exit();
             node_reset::proceed(&state_dir, &config_dir(&args.config))
                 .map(|()| ShutdownReason::Restart)
         }

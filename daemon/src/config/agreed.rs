@@ -163,12 +163,7 @@ pub fn problem_messages(
     let all: BTreeMap<_, _> =
         all.chain(problems.into_iter().map(|(path, why)| (path, (why, false)))).collect();
     all.into_iter()
-        .map(|(path, (message, harmless))| wire::ConfigProblem {
-            path,
-            message,
-            harmless,
-            pending: false,
-        })
+        .map(|(path, (message, harmless))| wire::ConfigProblem { path, message, harmless })
         .collect()
 }
 

@@ -1,4 +1,4 @@
-//! Holds back the fallback of a release on trial while another voter is away. A trial that reaches no leader may have
+//! Holds back the fallback of a release on trial while another voter is away. A trial without a leader or without its etcd may have
 //! broken the quorum itself, and gets no reprieve.
 
 use std::sync::Arc;
@@ -28,11 +28,9 @@ pub async fn run(own: Arc<Participant>, group: RaftGroup, stop: CancellationToke
     stop.cancelled().await;
 }
 
-/// Returns true if this node serves in a group, of Raft or of etcd, from which another voter is missing.
+/// Returns true if this node serves in Raft and in etcd, and another voter does not.
 fn is_needed(me: &NodeId, evidence: &QuorumEvidence) -> bool {
-    [QuorumEvidence::answers, QuorumEvidence::etcd_answers].iter().any(|answers| {
-        answers(evidence, me) && !evidence.voters.iter().all(|voter| answers(evidence, voter))
-    })
+    evidence.etcd_answers(me) && !evidence.voters.iter().all(|voter| evidence.etcd_answers(voter))
 }
 
 #[cfg(test)]
@@ -53,6 +51,6 @@ mod tests {
             is_needed(&id(2), &evidence)
         };
         assert!(stays(&[2], &[3]) && stays(&[2, 3], &[3]));
-        assert!(!stays(&[2, 3], &[]) && !stays(&[3], &[]) && !stays(&[2, 3], &[2, 3]));
+        assert!(!stays(&[2, 3], &[]) && !stays(&[3], &[]) && !stays(&[2], &[2, 3]));
     }
 }

@@ -1,12 +1,13 @@
 //! Gives up this node's member of etcd if etcd has a CORRUPT alarm and only this member differs. Its data are kept, and
 //! the plan replaces it as it does a member that has lost them. See `docs/decisions/0013-etcd-data-comparison.md`.
 
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
+use muster_files::PRIVATE_MODE;
 use muster_state::ClusterState;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::feature_level::SLOT_HOLDS;
@@ -31,8 +32,11 @@ use crate::process::tick::next_tick;
 use crate::raft::RaftGroup;
 use crate::status::LocalNode;
 
-/// Directory in the state directory with the data of the last member that was given up.
-const SET_ASIDE: &str = "etcd-set-aside";
+/// Directory with the data of the last member that was given up. It lies in etcd's, which may be a disk of its own.
+const SET_ASIDE: &str = "set-aside";
+
+/// File next to it that exists from the move of the data until the alarm has ended.
+const MUST_DISARM: &str = "must-disarm";
 
 /// Time between two replacements on one node. A disk that damages data again needs a person.
 const MIN_INTERVAL: Duration = Duration::from_hours(24);
@@ -43,36 +47,51 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after an alarm that this node could not end. Each attempt hashes all members.
 const RETRY_DELAY: Duration = Duration::from_mins(1);
 
-/// Time limit for the slot, for the stop of etcd, and for the others to end the alarm.
+/// Time limit for a comparison of histories, for the slot, and for the stop of etcd.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs until `stop`.
 pub async fn run(group: RaftGroup, own: Arc<LocalNode>, stop: CancellationToken) {
-    let mut clients = EtcdClients::default();
+    let (mut clients, dir) =
+        (EtcdClients::default(), EtcdDir::new(StateDir::etcd_in(&own.paths.state_dir)));
+    let marker = dir.root().join(MUST_DISARM);
     stop.run_until_cancelled(Box::pin(async {
+        let mut must_disarm = tokio::fs::try_exists(&marker).await.unwrap_or_default();
         loop {
+            if must_disarm {
+                disarm(&group, &mut clients).await;
+                tokio::fs::remove_file(&marker).await.ok(); // else the next start looks for an alarm once more
+            }
             next_tick(INTERVAL).await;
             let state = group.state();
+            must_disarm = false;
             let Ok(member) = clients.member(&state, &group.me(), clock::now()) else { continue };
             if alarms::corruption(&member, &state).await.flatten().is_none() {
                 continue;
             }
-            if let Err(why) = replace(&group, &own, &mut clients).await {
+            if let Err(why) = give_up(&group, &own, &dir, &mut clients).await {
                 warn!(
                     reason = chain(&*why),
                     "etcd has a CORRUPT alarm, and this node does not end it"
                 );
                 sleep(RETRY_DELAY).await;
+            } else {
+                must_disarm = true;
             }
         }
     }))
     .await;
 }
 
-async fn replace(group: &RaftGroup, own: &LocalNode, clients: &mut EtcdClients) -> Result<()> {
-    let (state, me) = (group.catch_up().await?, group.me());
+async fn give_up(
+    group: &RaftGroup,
+    own: &LocalNode,
+    dir: &EtcdDir,
+    clients: &mut EtcdClients,
+) -> Result<()> {
+    let state = group.catch_up().await?;
     ensure!(state.feature_level() >= SLOT_HOLDS, "the feature level is too low");
-    let kept = own.paths.state_dir.join(SET_ASIDE);
+    let kept = dir.root().join(SET_ASIDE);
     let last = tokio::fs::metadata(&kept).await.and_then(|found| found.modified());
     let is_recent = |time| clock::now_millis().abs_diff(UnixMillis::from(time)) < MIN_INTERVAL;
     ensure!(!last.is_ok_and(is_recent), "its member was replaced within the last day");
@@ -80,23 +99,20 @@ async fn replace(group: &RaftGroup, own: &LocalNode, clients: &mut EtcdClients) 
 
     let operation = SlotOperation::Restart { unit: NAME.to_string() };
     let hold = OwnHold::take(group.clone(), operation, STEP_TIMEOUT, || true).await;
-    let hold = hold.map_err(anyhow::Error::msg)?;
-    let data = EtcdDir::new(StateDir::etcd_in(&own.paths.state_dir)).data(generation);
-    OwnHold::during(hold, async {
+    OwnHold::during(hold.map_err(anyhow::Error::msg)?, async {
         // A member may have failed, or a restore begun, during the wait for the slot.
         ensure!(group.catch_up().await?.etcd() == state.etcd(), "etcd's members have changed");
         for other in &others {
             other.status().await?;
         }
-        warn!(node = state.name_or_id(&me), copy = %kept.display(), "only this member of etcd differs; replacing it");
+        warn!(copy = %kept.display(), "only this node's member of etcd differs; replacing it");
         // etcd hands its leadership over when it stops.
         own.orders.stop(NAME);
-        let moved = set_aside(own, data, kept).await;
+        let moved = set_aside(own, dir.clone(), generation).await;
         own.orders.start(NAME);
         moved
     })
-    .await?;
-    timeout(STEP_TIMEOUT, disarm(&others)).await.context("the others do not end the alarm")
+    .await
 }
 
 /// Fails unless this node's member is the only wrong one. Returns its generation, and the other members.
@@ -130,40 +146,42 @@ async fn confirm(
     Ok((generation, others))
 }
 
-/// Waits for the end of etcd, and moves its data into the directory `kept`.
-async fn set_aside(own: &LocalNode, data: PathBuf, kept: PathBuf) -> Result<()> {
+/// Waits for the end of etcd, and moves its data.
+async fn set_aside(own: &LocalNode, dir: EtcdDir, generation: EtcdGeneration) -> Result<()> {
     let mut status = own.status.clone();
     let ended =
         status.wait_until(|node| node.units.get(&NAME).is_some_and(|it| it.status.pid.is_none()));
     timeout(STEP_TIMEOUT, ended).await.context("etcd does not stop")?;
-    Ok(spawn_blocking(move || move_data(&data, &kept)).await??)
+    Ok(spawn_blocking(move || move_data(&dir, generation)).await??)
 }
 
-fn move_data(data: &Path, kept: &Path) -> io::Result<()> {
+fn move_data(dir: &EtcdDir, generation: EtcdGeneration) -> io::Result<()> {
+    let (data, kept) = (dir.data(generation), dir.root().join(SET_ASIDE));
+    // Its time of change becomes that of the replacement.
+    File::open(&data)?.set_modified(clock::now())?;
     if kept.try_exists()? {
-        fs::remove_dir_all(kept)?;
+        fs::remove_dir_all(&kept)?;
     }
-    muster_files::create_private_directory(kept)?;
-    let to = kept.join("member");
-    fs::rename(data.join("member"), &to)?;
-    muster_files::sync_parent(&to)?;
-    Ok(muster_files::sync_parent(&data.join("member"))?)
+    fs::rename(data, kept)?;
+    // This also makes the rename durable.
+    Ok(muster_files::replace(&dir.root().join(MUST_DISARM), &[], PRIVATE_MODE)?)
 }
 
-/// Ends every CORRUPT alarm: etcd may have named a sound member. Repeats it while they elect a leader.
-async fn disarm(members: &[MemberClient]) {
-    for member in members.iter().cycle() {
-        let Ok(mut raised) = member.alarms().await else {
-            sleep(INTERVAL / 10).await;
-            continue;
-        };
-        raised.retain(|alarm| alarm.kind == AlarmKind::Corrupt);
-        if raised.is_empty() {
-            return;
+/// Ends every CORRUPT alarm: etcd may have named a sound member.
+async fn disarm(group: &RaftGroup, clients: &mut EtcdClients) {
+    loop {
+        let state = group.state();
+        for node in state.control_plane_ids().iter().filter(|node| **node != group.me()) {
+            let Ok(member) = clients.member(&state, node, clock::now()) else { continue };
+            let Ok(mut raised) = member.alarms().await else { continue };
+            raised.retain(|alarm| alarm.kind == AlarmKind::Corrupt);
+            if raised.is_empty() {
+                return;
+            }
+            for alarm in raised {
+                member.disarm(alarm).await.ok(); // the next list shows it
+            }
         }
-        for alarm in raised {
-            member.disarm(alarm).await.ok(); // the next list shows it
-        }
-        sleep(INTERVAL / 10).await;
+        next_tick(INTERVAL).await;
     }
 }

@@ -2,6 +2,7 @@
 //! control-plane node; greetings include what the node waits for. Owns no status: see
 //! [`crate::status`].
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use muster_pki::inspect::describe;
 use muster_pki::leaf::{ETCD_RENEWAL_AGE, LeafCertificate};
 use muster_release::Digest;
 use muster_state::view::authority_kind;
-use muster_types::kubernetes::KUBELET;
+use muster_types::kubernetes::{CommandLineFlags, KUBELET};
 use muster_types::{ClusterId, NodeId, UnixMillis};
 use muster_units::units::{UnitName, UnitPhase, UnitStatus};
 use tokio::time::Instant;
@@ -30,10 +31,11 @@ use crate::process::service_status::{self, ServiceStatus};
 use crate::process::tick::next_tick;
 use crate::process::version::VERSION;
 use crate::process::{clock, clock_control};
+use crate::raft::RaftGroup;
 use crate::status::readiness::{unit_reason, waiting_for};
 use crate::status::{
-    ConfigStatus, LocalNode, NodeLifecycleStage, NodeStatus, OtherClusterContact, PartStatus,
-    PublishedUnit, ReleaseStatus, SnapshotStatus, UnitCertificate,
+    ConfigStatus, KubernetesStatus, LocalNode, NodeLifecycleStage, NodeStatus, OtherClusterContact,
+    PartStatus, PublishedUnit, ReleaseStatus, SnapshotStatus, UnitCertificate,
 };
 
 /// Interval at which the status of the systemd service is compared. People read it.
@@ -99,33 +101,19 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         operator_leaf,
         mut config,
         releases,
-        kubernetes,
+        mut kubernetes,
         group,
         snapshots,
         etcd_rejection,
         telemetry,
         ..
     } = inputs.node;
+    if kubernetes.manifests.is_none() && group.as_ref().is_some_and(owes_manifests) {
+        kubernetes.manifests = Some(PartStatus::default());
+    }
     let parts = kubernetes.config_parts(config.version);
-    let has_old_logins = kubernetes.started_logins.is_some_and(|old| old != config.registry_logins);
-    let has_old_network =
-        kubernetes.started_pod_network.is_some_and(|started| started != config.pod_network);
-    let is_outdated = |(unit, flags): &(UnitName, _)| {
-        let documents = kubernetes.started_documents.get(unit);
-        !config.digest.is_empty()
-            && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != *flags
-                || has_old_network && unit.as_str() == KUBELET
-                || documents
-                    .is_some_and(|started| *started != config.documents.of_unit(unit.as_str()))
-                || has_old_logins && unit.as_str() == muster_types::kubernetes::CONTAINERD)
-    };
-    let outdated = kubernetes
-        .started_flags
-        .into_iter()
-        .filter(is_outdated)
-        .map(|(unit, _)| unit.to_string())
-        .collect();
-    let commit = group.as_ref().and_then(crate::raft::RaftGroup::disk_latency);
+    let outdated = outdated_units(&config, &kubernetes);
+    let commit = group.as_ref().and_then(RaftGroup::disk_latency);
     wire::NodeStatusReply {
         disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         applied_index: group.map_or(0, |group| group.state().index().0),
@@ -158,6 +146,34 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         log_destinations: telemetry.log_destination_messages(),
         metrics_listener: telemetry.metrics_listener,
     }
+}
+
+/// Returns the units that run with other settings than the configuration has.
+fn outdated_units(config: &ConfigStatus, kubernetes: &KubernetesStatus) -> Vec<String> {
+    let has_old_logins =
+        kubernetes.started_logins.as_ref().is_some_and(|old| *old != config.registry_logins);
+    let has_old_network = kubernetes
+        .started_pod_network
+        .as_ref()
+        .is_some_and(|started| *started != config.pod_network);
+    let is_outdated = |(unit, flags): &(&UnitName, &CommandLineFlags)| {
+        let documents = kubernetes.started_documents.get(*unit);
+        !config.digest.is_empty()
+            && (config.flags.get(unit.as_str()).cloned().unwrap_or_default() != **flags
+                || has_old_network && unit.as_str() == KUBELET
+                || documents
+                    .is_some_and(|started| *started != config.documents.of_unit(unit.as_str()))
+                || has_old_logins && unit.as_str() == muster_types::kubernetes::CONTAINERD)
+    };
+    kubernetes.started_flags.iter().filter(is_outdated).map(|(unit, _)| unit.to_string()).collect()
+}
+
+/// Returns true if this node leads a cluster that has Kubernetes and manifests.
+fn owes_manifests(group: &RaftGroup) -> bool {
+    let state = group.state();
+    group.is_leader()
+        && state.kubernetes().is_some()
+        && agreed::of_state(&state).is_ok_and(|config| !config.manifests().is_empty())
 }
 
 fn leaves(
@@ -211,15 +227,10 @@ fn config_message(
     blanks: &[ConfigProblem],
 ) -> wire::NodeConfigStatus {
     status.problems.append(&mut status.refused);
-    let mut pending = Vec::new();
+    let mut pending = BTreeMap::new();
     for part in parts {
         status.problems.extend(part.failed);
-        pending.extend(part.pending.into_iter().map(|(path, message)| wire::ConfigProblem {
-            path,
-            message,
-            harmless: false,
-            pending: true,
-        }));
+        pending.extend(part.pending);
     }
     for unit in &outdated_units {
         status.problems.insert(
@@ -240,7 +251,8 @@ fn config_message(
         version: status.version.0,
         digest: status.digest,
         outdated_units,
-        problems: [agreed::problem_messages(status.problems, status.ineffective), pending].concat(),
+        problems: agreed::problem_messages(status.problems, status.ineffective),
+        pending: agreed::problem_messages(pending, BTreeMap::new()),
         drift: status.drift.into_iter().map(drift).collect(),
         unreachable: String::new(),
         node_file_blanks: blanks.map(|blank| format!("{}: {}", blank.line, blank.path)).collect(),

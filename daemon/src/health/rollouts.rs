@@ -44,7 +44,7 @@ pub(super) fn paused(inputs: &HealthInputs) -> Option<Finding> {
 }
 
 pub(super) fn needs_outage(inputs: &HealthInputs) -> Option<Finding> {
-    let rollout = inputs.rollout.filter(|rollout| rollout.needs_majority())?;
+    let rollout = inputs.rollout.filter(|rollout| !rollout.options.allow_outage)?;
     let control_plane = inputs.state.control_plane_ids();
     if control_plane.len() >= MIN_REDUNDANT {
         return None;

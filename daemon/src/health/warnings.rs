@@ -54,11 +54,11 @@ pub(super) fn unapplied_config(
     if let Some(disk) = config.problems.iter().find(|one| one.path.starts_with(PROBLEM_PATH)) {
         return Some(format!("{}: {}: {}", node.name, disk.path, disk.message));
     }
-    let problems = config.problems.iter().filter(|one| !one.harmless && !one.pending).count();
+    let problems = config.problems.iter().filter(|one| !one.harmless).count();
     if problems > 0 {
         return Some(format!("{} has {}", node.name, counted(problems, "problem")));
     }
-    let pending = config.problems.iter().find(|one| one.pending)?;
+    let pending = config.pending.first()?;
     Some(format!("{}: {}: {}", node.name, pending.path, pending.message))
 }
 

@@ -126,9 +126,11 @@ async fn renew_certificate(server: &SupervisedUnit, status: &StatusReader) {
         let rank = group.state().control_plane_ids().range(..group.me()).count();
         if is_due(started, rank, clock::now()) {
             sleep(STAGGER * u32::try_from(rank).unwrap_or_default()).await;
-            if server.running_since().is_some_and(|started| is_due(started, rank, clock::now())) {
+            // An earlier disruption goes first, also one that has ended with a stopped unit. The next check is soon enough.
+            if group.state().may_disrupt(SlotClaim::Rollout { node: group.me() }).is_ok()
+                && server.running_since().is_some_and(|started| is_due(started, rank, clock::now()))
+            {
                 info!("restarting the API server to renew its loopback certificate");
-                // If another disruption goes first, the next check is soon enough.
                 own_restart::in_slot(server, API_SERVER, status).await;
             }
         }

@@ -25,6 +25,11 @@ const MAX_INTERVAL: Duration = Duration::from_mins(10);
 /// Time limit for a request. One that hangs must not hold back the restart without a rollout.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
+/// Divisors of the lifetime that must be left to wait for a rollout, and for the disruption slot. The next certificate comes
+/// after half of it, so a rollout has ten days and the slot five more.
+const FOR_ROLLOUT: u32 = 4;
+const FOR_SLOT: u32 = 8;
+
 /// Runs until it is dropped.
 pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<Participant>) {
     let mut interval = INTERVAL;
@@ -37,8 +42,9 @@ pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<Participant>) {
             continue;
         };
         interval = MAX_INTERVAL.min(interval * 2);
-        if LeafCertificate::from_chain(vec![served]).is_ok_and(|leaf| can_wait(&leaf, clock::now()))
-        {
+        let served = LeafCertificate::from_chain(vec![served]);
+        let has_left = |part| served.as_ref().is_ok_and(|leaf| can_wait(leaf, part, clock::now()));
+        if has_left(FOR_ROLLOUT) {
             let request = RequestSlotRequest { is_done: true, restarts_kubelet: true };
             let reason = match timeout(REQUEST_TIMEOUT, slot_request::send(own, request)).await {
                 Ok(answer) => answer.map_or_else(|why| why, |reply| reply.reason),
@@ -50,9 +56,12 @@ pub(super) async fn run(kubelet: &SupervisedUnit, own: &Arc<Participant>) {
                     "the restart of kubelet for its certificate waits"
                 );
             }
-        } else {
+        } else if has_left(FOR_SLOT) {
             warn!("restarting kubelet without a rollout: its certificate cannot wait");
             own_restart::in_slot(kubelet, KUBELET, &own.node.status).await;
+        } else {
+            warn!("restarting kubelet without a rollout: its certificate is not valid, or ends");
+            kubelet.supervisor.restart().await.ok(); // its end also ends this task
         }
     }
 }
@@ -71,11 +80,10 @@ async fn pause(interval: Duration, last_check: BackoffStart) -> Duration {
     interval
 }
 
-/// Returns true if the certificate that kubelet serves is valid, and has more than a quarter of its lifetime left.
-/// Its successor comes after half of it. So a rollout has at least ten days.
-fn can_wait(served: &LeafCertificate, now: SystemTime) -> bool {
+/// Returns true if the certificate that kubelet serves is valid, and has more than its lifetime divided by `part` left.
+fn can_wait(served: &LeafCertificate, part: u32, now: SystemTime) -> bool {
     let lifetime = served.not_after.duration_since(served.issued_at()).unwrap_or_default();
-    served.not_before <= now && now + lifetime / 4 < served.not_after
+    served.not_before <= now && now + lifetime / part < served.not_after
 }
 
 #[cfg(test)]
@@ -94,9 +102,12 @@ mod tests {
             not_after: day(40),
         };
         assert_eq!(served.renew_at(), day(20));
-        let waits = [20, 29, 30, 41].map(|number| can_wait(&served, day(number)));
+        let waits = [20, 29, 30, 41].map(|number| can_wait(&served, FOR_ROLLOUT, day(number)));
         assert_eq!(waits, [true, true, false, false]);
-        assert!(!can_wait(&served, SystemTime::UNIX_EPOCH), "a clock that was ahead has issued it");
+        assert!(
+            !can_wait(&served, FOR_ROLLOUT, SystemTime::UNIX_EPOCH),
+            "a clock that was ahead has issued it"
+        );
     }
 
     /// The bug: kubelet served a certificate that was not valid for up to ten minutes.

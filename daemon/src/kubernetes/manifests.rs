@@ -46,7 +46,7 @@ pub(super) async fn run(
         if last.replace((version, leader)) != Some((version, leader)) {
             (delay, failing_since) = (FIRST_RETRY_DELAY, None);
             let mut problems = manifests.problems.clone();
-            if has_any && group.is_leader() {
+            if has_any && leader.is_none_or(|leader| leader == group.me()) {
                 problems.add(ALL_MANIFESTS, "are being applied".to_owned(), true);
             }
             status.set_manifests(judge(version, problems, Duration::ZERO));
@@ -112,6 +112,9 @@ async fn pass(
     version: ConfigVersion,
 ) -> Result<ManifestProblems, String> {
     if !group.is_leader() {
+        let leader = group.metrics().borrow().current_leader;
+        // It may be elected, and not know yet that a majority follows it.
+        leader.filter(|leader| *leader != group.me()).ok_or("the cluster has no leader")?;
         return Ok(manifests.problems.clone());
     }
     // A new leader may not have applied its log yet, and would delete the objects of a later version.

@@ -107,7 +107,8 @@ pub(super) fn config(
         "Newest version that the node knows of.",
         current.unwrap_or(applied),
     )?;
-    let problems = reply.config.iter().flat_map(|config| &config.problems);
+    let problems =
+        reply.config.iter().flat_map(|config| config.problems.iter().chain(&config.pending));
     let problems = problems.filter(|problem| !problem.harmless).count();
     out.gauge(
         "muster_config_problems",

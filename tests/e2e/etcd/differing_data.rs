@@ -70,7 +70,7 @@ fn under_an_alarm_the_one_member_that_differs_is_set_aside_and_replaced() {
         cluster.until_complete()?;
         cluster.etcd_put("key", VALUE)?;
         let kept =
-            |name: &str| cluster.node(name).host.dir().join("state/etcd-set-aside/member/snap/db");
+            |name: &str| cluster.node(name).host.dir().join("state/etcd/set-aside/member/snap/db");
         let kept = ["cp-1", "cp-2", "cp-3"].map(kept);
 
         // An alarm without a difference is left to the operator.

@@ -48,6 +48,9 @@ fn a_cluster_comes_through_its_worst_day() {
             ensure!(has_write, "{backup} lacks a write");
         }
 
+        // One control-plane node is left, and this restart is no outage.
+        cluster.run("restart kube-scheduler -n cp-1 --settle 1s --watch")?.success()?;
+
         cluster.ctl(&["etcd", "restore", &file("old.db"), "--yes"])?.success()?;
         let ready =
             r#"get node worker-1 -o jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;

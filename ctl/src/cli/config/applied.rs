@@ -261,7 +261,6 @@ mod tests {
                 path: "a".to_owned(),
                 message: message.to_owned(),
                 harmless,
-                pending: false,
             },
         );
         let reply = ApplyConfigReply {

@@ -116,6 +116,10 @@ pub(super) async fn wait_until_applied(
                 let (applied, mut left): (Vec<_>, Vec<_>) =
                     nodes.partition(|node| matches!(node.state, "applied" | "restart-pending"));
                 done.extend(applied.into_iter().map(|node| node.node));
+                // A node that has become the leader since has the manifests to apply.
+                for node in left.iter().filter(|node| matches!(node.state, "behind" | "problems")) {
+                    done.remove(&node.node);
+                }
                 left.retain(|node| !done.contains(&node.node));
                 let lines: Vec<_> = left.iter().map(NodeView::line).collect();
                 if left.is_empty() {
@@ -182,6 +186,7 @@ impl NodeView {
             unreachable,
             digest,
             outdated_units,
+            pending,
             ..
         } = status;
         // A node lists its outdated units among the problems too.
@@ -192,9 +197,9 @@ impl NodeView {
             "unreachable"
         } else if version != current {
             "behind"
-        } else if problems.iter().any(|problem| !problem.pending && !is_harmless(problem)) {
+        } else if problems.iter().any(|problem| !is_harmless(problem)) {
             "problems"
-        } else if problems.iter().any(|problem| problem.pending) {
+        } else if !pending.is_empty() {
             "behind"
         } else if outdated_units.is_empty() {
             "applied"
@@ -205,7 +210,7 @@ impl NodeView {
             if path.is_empty() { why } else { format!("{path}: {why}") }
         };
         let mut problems: Vec<_> =
-            problems.into_iter().map(|one| problem(one.path, one.message)).collect();
+            problems.into_iter().chain(pending).map(|one| problem(one.path, one.message)).collect();
         problems.extend((!unreachable.is_empty()).then_some(unreachable));
         let restored = drift.into_iter().map(|drift| {
             format!("{} at {}", drift.path, rfc3339(drift.time_ms).unwrap_or_default())
@@ -311,12 +316,16 @@ mod tests {
     /// The bug: `--wait` failed, and advised a rollback, while a good manifest was being applied.
     #[test]
     fn only_a_part_that_has_failed_is_a_problem() {
-        for (pending, harmless, state) in
-            [(true, false, "behind"), (false, true, "applied"), (false, false, "problems")]
-        {
-            let problems = vec![ConfigProblem { harmless, pending, ..Default::default() }];
-            let status = NodeConfigStatus { version: 2, problems, ..Default::default() };
-            assert_eq!(NodeView::new(status, 2).state, state);
-        }
+        let state = |problems, pending| {
+            NodeView::new(
+                NodeConfigStatus { version: 2, problems, pending, ..Default::default() },
+                2,
+            )
+            .state
+        };
+        let one = |harmless| vec![ConfigProblem { harmless, ..Default::default() }];
+        assert_eq!(state(Vec::new(), one(false)), "behind");
+        assert_eq!(state(one(true), Vec::new()), "applied");
+        assert_eq!(state(one(false), one(false)), "problems");
     }
 }

@@ -260,7 +260,8 @@ impl Start {
             deadline_ms: parse::milliseconds(self.deadline),
             max_unavailable: self.max_unavailable,
             canaries: self.canary.unwrap_or(0),
-            allow_outage: self.allow_outage,
+            // The gate still waits until all other control-plane nodes are ready.
+            allow_outage: self.allow_outage || is_without_outage(Some(&kind)),
             windows: self.windows.clone(),
             checks: self.checks.clone(),
         };

@@ -403,7 +403,6 @@ fn without_kubernetes(groups: &[wire::ConfigChanges]) -> Vec<wire::NodeConfigSta
                 path: change.path.clone(),
                 message: message.to_owned(),
                 harmless: true,
-                pending: false,
             })
             .collect();
         let node = group.nodes.first().filter(|_| !problems.is_empty())?.clone();

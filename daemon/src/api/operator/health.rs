@@ -37,6 +37,15 @@ impl OperatorContext {
         caller: &CallContext,
         _: wire::HealthRequest,
     ) -> Result<wire::HealthReply, Status> {
+        Ok(Box::pin(self.evaluate_health(caller, true)).await)
+    }
+
+    /// `compares_data`: the members of etcd may be hashed, which pauses each.
+    pub(super) async fn evaluate_health(
+        &self,
+        caller: &CallContext,
+        compares_data: bool,
+    ) -> wire::HealthReply {
         let current = self.group.catch_up_within(READ_TIMEOUT).await;
         let state = current.as_ref().map_or_else(|_| self.group.state(), std::sync::Arc::clone);
         let (mut inputs, probes, evidence) = tokio::join!(
@@ -46,7 +55,10 @@ impl OperatorContext {
         );
         inputs.leaderless = current.err().map(|error| error.to_string());
         let members = inputs.etcd.as_deref().unwrap_or_default();
-        let differences = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
+        let mut differences = None;
+        if compares_data {
+            differences = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
+        }
         inputs.probes = HealthProbes { differences, ..probes };
         let answers = |name: String| {
             members.iter().any(|member| member.node == name && member.unreachable.is_empty())
@@ -58,7 +70,7 @@ impl OperatorContext {
         let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
         let checks = conditions::evaluate(&inputs, InputCost::Probes);
         let incomplete = inputs.nodes.iter().any(|node| node.unreachable == NOT_ASKED);
-        Ok(wire::HealthReply { checks, failure_tolerance: tolerance, incomplete })
+        wire::HealthReply { checks, failure_tolerance: tolerance, incomplete }
     }
 
     /// Returns the conditions of a rollout or of a plan, and completes the `reasons` for which it waits.

@@ -4,7 +4,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_messages::operator as wire;
 use muster_state::AuditActor;
 use muster_state::feature_level::SURVEYS;
 use tokio::time::{Instant, sleep};
@@ -17,6 +16,10 @@ use crate::status::{NodeStatus, StatusWriter};
 
 const INTERVAL: Duration = Duration::from_mins(1);
 
+/// Only the leader compares the data of etcd's members, and rarely: each member pauses for it.
+const ROUNDS_PER_COMPARISON: u32 = 15;
+const ETCD_DATA: &str = "etcd-data";
+
 /// Time limit of one evaluation, as an operator would set it. It bounds the calls in a large cluster.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,7 +29,8 @@ pub async fn run(context: Arc<OperatorContext>, status: StatusWriter, stop: Canc
     let is_wanted = |node: &NodeStatus| node.telemetry.metrics_listener.is_some();
     stop.run_until_cancelled(Box::pin(async {
         changes.wait_for(|state| state.feature_level() >= SURVEYS).await.map(drop).ok();
-        loop {
+        let mut comparison = None;
+        for round in (0..ROUNDS_PER_COMPARISON).cycle() {
             if !reader.get(is_wanted) {
                 status.set_surveyed(Vec::new());
                 reader.wait_until(is_wanted).await;
@@ -39,8 +43,14 @@ pub async fn run(context: Arc<OperatorContext>, status: StatusWriter, stop: Canc
                 deadline: Some(Instant::now() + TIMEOUT),
                 request: None,
             };
-            let health = context.health(&caller, wire::HealthRequest {}).await;
-            status.set_surveyed(health.unwrap_or_default().checks);
+            let compares = round == 0 && context.group.is_leader();
+            let mut checks = context.evaluate_health(&caller, compares).await.checks;
+            if round == 0 {
+                comparison = checks.iter().find(|check| check.id == ETCD_DATA).cloned();
+            } else {
+                checks.extend(comparison.clone());
+            }
+            status.set_surveyed(checks);
             sleep(INTERVAL).await;
         }
     }))

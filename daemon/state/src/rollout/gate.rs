@@ -114,7 +114,7 @@ impl GateRules {
         // A restart writes nothing to etcd, and it is the way to a larger quota.
         let allow_full_etcd =
             matches!(rollout.disruption, Disruption::RestartNode | Disruption::RestartUnit { .. });
-        Self { settle, allow_outage: !rollout.needs_majority(), allow_full_etcd }
+        Self { settle, allow_outage: rollout.options.allow_outage, allow_full_etcd }
     }
 }
 
@@ -184,7 +184,7 @@ fn lost_majorities(
 
 /// Returns true if the node that has the slot waits because no majority would remain without it.
 pub fn holder_lacks_majority(state: &ClusterState, observed: &RolloutObservation) -> bool {
-    state.rollout().is_some_and(|rollout| rollout.needs_majority())
+    state.rollout().is_some_and(|rollout| !rollout.options.allow_outage)
         && state
             .holder_before_second_gate()
             .is_some_and(|node| !lost_majorities(state, observed, &node).is_empty())

@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use muster_messages::OperatorMethod;
 use muster_release::Digest;
-use muster_types::kubernetes::{UpgradeStage, restarts_without_outage};
+use muster_types::kubernetes::UpgradeStage;
 use muster_types::{DurationMillis, LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
@@ -289,12 +289,6 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    /// Returns true if a control-plane node may go only while a majority remains without it.
-    pub fn needs_majority(&self) -> bool {
-        let is_harmless = matches!(&self.disruption, Disruption::RestartUnit { unit } if restarts_without_outage(unit));
-        !self.options.allow_outage && !is_harmless
-    }
-
     /// The nodes that hold the slot.
     pub fn disrupted(&self) -> impl Iterator<Item = &RolloutNode> {
         self.nodes.iter().filter(|node| node.is_disrupted())

@@ -379,9 +379,9 @@ fn one_of_two_control_plane_nodes_is_needed() {
     assert!(!check(true).contains("voters"));
 }
 
-/// The bugs: a full etcd held back the rollout of its quota, and a restart of kubelet needed `--allow-outage`.
+/// The bug: a full etcd held back the rollout of its quota.
 #[test]
-fn the_gate_asks_only_for_what_the_disruption_needs() {
+fn a_full_etcd_holds_back_no_restart() {
     let is_granted = |mut replica: TestReplica, disruption, observed: &RolloutObservation| {
         let start = StartRollout::new(1, disruption, options(), vec![id(2)], by(OPERATOR));
         replica.done(Command::StartRollout(Box::new(start)));
@@ -392,12 +392,6 @@ fn the_gate_asks_only_for_what_the_disruption_needs() {
     let full = RolloutObservation { is_etcd_full: true, ..observed() };
     assert!(is_granted(cluster(), restart("etcd"), &full));
     assert!(!is_granted(cluster(), Disruption::Reboot { os: None }, &full));
-
-    let mut two = observed();
-    (two.evidence.voters, two.evidence.acknowledged) = ([1, 2].map(id).into(), [id(2)].into());
-    let units = ["kubelet", "kube-apiserver", "etcd"];
-    let granted = units.map(|unit| is_granted(TestReplica::with_etcd(2), restart(unit), &two));
-    assert_eq!(granted, [true, false, false]);
 }
 
 #[test]

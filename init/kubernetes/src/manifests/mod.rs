@@ -163,6 +163,9 @@ impl Pass<'_> {
             ChangeError::Api(ApiError::Refused { status, .. }) => {
                 status.is_server_error()
                     || [StatusCode::CONFLICT, StatusCode::TOO_MANY_REQUESTS].contains(status)
+                    // The earlier problem may be that of its namespace.
+                    || [StatusCode::FORBIDDEN, StatusCode::NOT_FOUND].contains(status)
+                        && !self.problems.passing.is_empty()
             }
             ChangeError::UnknownKind => self.defines_kinds,
             ChangeError::Api(ApiError::NoAnswer(_)) | ChangeError::Terminating => true,

@@ -106,7 +106,7 @@ pub(super) fn run(
 
 /// Saves a database as a snapshot, if that leaves as much space again.
 fn save_copy(database: &Path, to: &Path) -> io::Result<()> {
-    let (file, disk) = (File::open(database)?, rustix::fs::statvfs(database)?);
+    let (file, disk) = (File::open(database)?, rustix::fs::statvfs(muster_files::parent(to))?);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < 2 * file.metadata()?.len() + RESERVE {
         return Err(io::ErrorKind::StorageFull.into());
     }
