@@ -46,7 +46,11 @@ impl LabCluster {
             return self.start(node);
         }
         if let Some(arguments) = step.strip_prefix("musterctl ") {
-            let arguments: Vec<_> = arguments.split_whitespace().collect();
+            // Every other part is in quotes.
+            let words = arguments.split('\'').enumerate().flat_map(|(at, part)| {
+                if at % 2 == 0 { part.split_whitespace().collect() } else { vec![part] }
+            });
+            let arguments: Vec<_> = words.collect();
             return self.ctl(&arguments)?.success().map(|_| ());
         }
         if step.starts_with("etcdctl ") {

@@ -337,8 +337,13 @@ fn a_full_database_of_etcd_is_reported_and_the_documented_steps_clear_it() {
             for node in nodes {
                 cluster.run_documented_step(&step, &node).with_context(|| step.clone())?;
             }
+            // The end of one of the two ways.
+            if step.ends_with("--disarm") {
+                cluster.etcd_put("after", "yes")?;
+                cluster.raise_etcd_alarm("cp-2", "NOSPACE")?;
+            }
         }
-        cluster.etcd_put("after", "yes")?;
+        cluster.run("etcd alarms --disarm")?.success()?;
         cluster.until_healthy()
     });
 }

@@ -16,11 +16,12 @@ use crate::endpoint::tls::trust::ClusterTrust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
-const WORKER_CALLS: [&str; 11] = [
+const WORKER_CALLS: [&str; 12] = [
     "/muster.node.v1.Node/Report",
     "/muster.node.v1.Node/Watch",
     "/muster.node.v1.Node/FetchConfig",
     "/muster.node.v1.Node/FetchAudit",
+    "/muster.node.v1.Node/ConfirmMembership",
     "/muster.node.v1.Node/RequestSlot",
     "/muster.node.v1.Node/CheckProof",
     "/muster.node.v1.Node/DescribeRelease",
