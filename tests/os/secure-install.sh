@@ -90,7 +90,9 @@ forget_console 2
 power_off 2 && power_on 2
 shows 2 'code +[A-Z]'
 MUSTER_CONFIG=$work/stranger musterctl init other --control-planes 1
-repair() { code_of 2 | MUSTER_CONFIG=$work/stranger musterctl apply-config --nodes 10.99.0.12 --file worker.yaml --code --yes "$@"; }
+# That operator's context cannot create a token.
+sed "s|^  token: .*|  token: $(ctl token create --role worker)|" worker.yaml >repaired.yaml
+repair() { code_of 2 | MUSTER_CONFIG=$work/stranger musterctl apply-config --nodes 10.99.0.12 --file repaired.yaml --code --yes "$@"; }
 eventually 120 refuses 'the code alone' repair
 repair --recovery-key lab/recovery.key
 shows 2 'state +ready'
@@ -103,5 +105,5 @@ for number in 7 8; do
   prints ext4 blkid -p header
   [[ $(grep -caF aes-xts header) == 0 ]]
 done
-# It has its own key again.
-eventually 60 musterctl os logs 10.99.0.12
+# It has kept the key from its last adoption, so it proves itself to that operator. Only then does it get the request.
+eventually 60 refuses "does not know this operator's key" env MUSTER_CONFIG="$work/stranger" musterctl os logs 10.99.0.12

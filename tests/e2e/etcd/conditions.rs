@@ -234,3 +234,58 @@ fn a_missing_snapshot_and_a_slow_disk_are_shown_until_they_end() {
         write_until(false)
     });
 }
+
+/// Waits until these conditions fail. Then runs the command of every failed one: the fault must not block it.
+fn follow_failures(cluster: &LabCluster, expected: &[&str]) -> Result<()> {
+    let failed = eventually(&format!("{expected:?} to fail"), || {
+        let output = cluster.ctl_at("cp-1", &["health", "-o", "json"])?;
+        let health: Value = serde_json::from_str(&output.out)?;
+        let mut checks = health["checks"].as_array().cloned().unwrap_or_default();
+        checks.retain(|check| check["result"] == "failed");
+        ensure!(
+            expected.iter().all(|id| checks.iter().any(|check| check["id"] == *id)),
+            "{checks:?}"
+        );
+        Ok(checks)
+    })?;
+    let port = format!("{}:50000", cluster.node("cp-1").host.address());
+    for check in failed {
+        let next = check["next"].as_str().and_then(|next| next.strip_prefix("musterctl "));
+        let next = next.with_context(|| check.to_string())?.replace("ADDRESS:PORT", &port);
+        let output = cluster.ctl_at("cp-1", &next.split(' ').collect::<Vec<_>>())?;
+        // A command about a broken node shows what it has found, and may still fail.
+        ensure!(output.code == Some(0) || !output.out.is_empty(), "{check}: {output:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_command_of_a_failed_condition_works_during_its_fault() {
+    scenario("conditions-commands", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1))?;
+        cluster.node("worker-1").host.set_clock(0)?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let [one, two, worker] = ["cp-1", "cp-2", "worker-1"].map(|name| &cluster.node(name).host);
+
+        lab.block_port(two, one, "tcp dport 50000")?;
+        lab.block_port(worker, one, "tcp dport 50000")?;
+        worker.set_clock(3600)?;
+        cluster.raise_etcd_alarm("cp-2", "NOSPACE")?;
+        follow_failures(&cluster, &["control-plane-ports", "clock-skew", "etcd-alarms"])?;
+        lab.heal()?;
+        worker.set_clock(0)?;
+        cluster.run("etcd alarms --disarm")?.success()?;
+
+        lab.lose_above(two, one, 1400)?;
+        follow_failures(&cluster, &["path-mtu"])?;
+        lab.heal()?;
+
+        eventually("the stop", || cluster.run("service stop etcd -n cp-3 --yes")?.success())?;
+        follow_failures(&cluster, &["etcd-reachable", "members-ready"])?;
+        cluster.kill("cp-3")?;
+        follow_failures(&cluster, &["members-reachable", "etcd-reachable"])?;
+        cluster.kill("cp-2")?;
+        follow_failures(&cluster, &["raft-quorum", "etcd-quorum"])
+    });
+}
