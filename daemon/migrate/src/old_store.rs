@@ -57,7 +57,8 @@ impl OldStore {
             return Err(damaged("no intact snapshot covers its purged entries"));
         }
         let first = covered.map_or(0, |id| id.index.saturating_add(1));
-        let records = engine.scan(StoreTable::Log, &first.to_be_bytes(), &[u8::MAX; 10]);
+        let records =
+            engine.scan(StoreTable::Log, &first.to_be_bytes()..&[u8::MAX; 10], usize::MAX);
         Ok(Self {
             vote: record(&*engine, "vote")?,
             committed: record(&*engine, "committed")?.flatten().max(covered),

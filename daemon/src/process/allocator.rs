@@ -1,14 +1,11 @@
 //! Settings of glibc's allocator. With its defaults, a process keeps most of the memory that it has ever
 //! used. Other C libraries are left as they are.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use muster_transport::endpoint::ClusterTrust;
-use muster_types::Role;
-use tokio::sync::watch;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+
+use super::tick::next_tick;
 
 /// Size from which a block has its own mapping, which ends when the block is freed. It is glibc's first
 /// value. Unless it is set, glibc raises it to the largest freed block, such as a list of all members.
@@ -23,8 +20,8 @@ const TRIM_THRESHOLD: libc::c_int = 128 << 10;
 #[cfg(target_env = "gnu")]
 const BULK_THRESHOLDS: (libc::c_int, libc::c_int) = (4 << 20, 16 << 20);
 
-/// Time from a change of the directory until free memory is returned. Its readers have finished by then.
-const TRIM_DELAY: Duration = Duration::from_secs(5);
+/// Interval at which free memory is returned. All allocations wait meanwhile.
+const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Configures the allocator. Must be called before the second thread starts.
 pub fn configure() {
@@ -74,24 +71,11 @@ fn set(parameter: libc::c_int, value: libc::c_int) {
     }
 }
 
-/// Returns the free pages of the heap to the kernel after the start, and on a worker after each change of
-/// the directory. The heap of a control-plane node may be large, and all allocations wait meanwhile.
-pub async fn trim_heap(
-    role: Role,
-    mut trust: watch::Receiver<Arc<ClusterTrust>>,
-    stop: CancellationToken,
-) {
-    let trimming = async {
-        loop {
-            sleep(TRIM_DELAY).await;
-            trim();
-            if role == Role::ControlPlane || trust.changed().await.is_err() {
-                break;
-            }
-        }
-    };
-    stop.run_until_cancelled(trimming).await;
-    stop.cancelled().await;
+/// Returns the free pages of the heap to the kernel, until `stop`.
+pub async fn trim_heap(stop: CancellationToken) {
+    while stop.run_until_cancelled(next_tick(TRIM_INTERVAL)).await.is_some() {
+        trim();
+    }
 }
 
 fn trim() {

@@ -5,6 +5,7 @@ mod acknowledgements;
 mod agreed_time;
 mod client;
 pub mod codec;
+mod compaction;
 pub mod controllers;
 mod election;
 mod error;

@@ -54,7 +54,7 @@ pub struct RaftTask {
 }
 
 impl RaftTask {
-    /// Runs the quorum watch, the election timer and the keep-alives until `stop`, then shuts Raft down.
+    /// Runs the quorum watch, the election timer, the keep-alives and the compaction until `stop`, then shuts Raft down.
     pub async fn run(self, stop: CancellationToken) {
         let Self { group, leadership, network, stepping_down } = self;
         let raft = &group.raft;
@@ -62,8 +62,10 @@ impl RaftTask {
             (group.has_live_leader(), group.agreed_time_as_leader())
         });
         let keep_alives = group.run_keep_alives(&network);
-        stop.run_until_cancelled(futures::future::join3(watch, group.run_elections(), keep_alives))
-            .await;
+        let all = async {
+            tokio::join!(watch, group.run_elections(), keep_alives, group.run_compaction())
+        };
+        stop.run_until_cancelled(Box::pin(all)).await;
         if let Err(error) = raft.shutdown().await {
             tracing::warn!(error = chain(&error), "Raft's core panicked");
         }

@@ -35,6 +35,9 @@ pub(crate) const ELECTION_MAX: Duration = Duration::from_millis(450);
 /// Log entries between two snapshots, unless a test overrides it.
 pub const SNAPSHOT_EVERY: u64 = 2000;
 
+/// Bytes of the log from which its older half is purged: twice the configurations that a snapshot may have.
+pub(super) const MAX_LOG_BYTES: usize = 8 << 20;
+
 /// Entries kept before a snapshot, so that a member that was away briefly needs no snapshot.
 const KEPT_ENTRIES: u64 = 500;
 

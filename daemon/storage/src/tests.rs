@@ -463,3 +463,26 @@ fn a_store_that_was_made_and_is_gone_is_refused() {
         assert!(refused.contains("is gone") && refused.contains("re-initialised"), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn a_log_of_large_entries_opens_in_pieces_and_a_purge_leaves_none_of_their_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = |index: u64| "x".repeat(usize::try_from(index).unwrap() * 90_001 % 1_000_000);
+    let mut log = open_in(&dir).unwrap().log.with_all_covered();
+    for index in 1..=20 {
+        log.blocking_append([entry(index, text(index))]).await.unwrap();
+    }
+    let oldest = log.get_log_reader().await.excess(4 << 20).unwrap();
+    assert_eq!(oldest, 6);
+    log.truncate(entry(19, "").log_id).await.unwrap();
+    log.purge(entry(oldest, "").log_id).await.unwrap();
+    drop(log);
+
+    let directory = engine::directory::open(&dir.path().join("raft"), &identity(), SLED).unwrap();
+    let level = |_: &String| FeatureLevel::FIRST;
+    let mut log =
+        LogStore::<Config>::open(directory, DurableIndexWatch::unlimited(), level).unwrap();
+    let read = log.try_get_log_entries(..).await.unwrap();
+    assert!(read.into_iter().eq((7..19).map(|index| entry(index, text(index)))));
+    assert_eq!(log.get_log_reader().await.limited_get_log_entries(12, 19).await.unwrap().len(), 4);
+}

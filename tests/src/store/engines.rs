@@ -1,6 +1,6 @@
 //! The stores under test.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,10 +77,16 @@ impl KeyValueStore for FlushOnly {
         Ok(found.map(|value| value.to_vec()))
     }
 
-    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    fn scan(
+        &self,
+        table: StoreTable,
+        keys: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, StoreError> {
         catch_panic(&self.1, || {
             self.0
-                .range(key_of(table, from)..key_of(table, to))
+                .range(key_of(table, keys.start)..key_of(table, keys.end))
+                .take(limit)
                 .map(|pair| pair.map(|(key, value)| (key[1..].to_vec(), value.to_vec())))
                 .collect()
         })
@@ -140,8 +146,14 @@ impl KeyValueStore for Redb {
         Ok(found.into_iter().next().map(|(_, value)| value))
     }
 
-    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
-        self.range(&key_of(table, from), Bound::Excluded(&key_of(table, to)))
+    fn scan(
+        &self,
+        table: StoreTable,
+        keys: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, StoreError> {
+        self.range(&key_of(table, keys.start), Bound::Excluded(&key_of(table, keys.end)))
+            .map(|pairs| pairs.into_iter().take(limit).collect())
             .map_err(failed(&self.1))
     }
 }

@@ -274,7 +274,7 @@ impl MemberRuntime {
         member_tasks.tasks.spawn("instance", shown);
         self.configure_machine(&mut member_tasks);
         self.export_telemetry(&mut member_tasks, &gossip);
-        self.trim_heap(&mut member_tasks);
+        member_tasks.tasks.spawn("trim-heap", allocator::trim_heap(member_tasks.stop.clone()));
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
         self.run_kubernetes(&mut member_tasks, cluster, &gossip);
@@ -356,13 +356,6 @@ impl MemberRuntime {
         tasks.spawn("metrics", keep_running(move || Arc::clone(&server).run(), stop.clone()));
         let forwarder = LogForwarder { node, status };
         tasks.spawn("log-forwarding", keep_running(move || forwarder.clone().run(), stop.clone()));
-    }
-
-    /// Starts the task that returns free memory to the kernel.
-    fn trim_heap(&self, member_tasks: &mut MemberTasks) {
-        let (role, trust) = (self.prepared.config.role, self.trust_store.trust());
-        let run = allocator::trim_heap(role, trust, member_tasks.stop.clone());
-        member_tasks.tasks.spawn("trim-heap", run);
     }
 
     /// Starts the controller of the releases on this node's disk.

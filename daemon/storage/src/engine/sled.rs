@@ -10,6 +10,7 @@ mod index;
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -97,10 +98,16 @@ impl KeyValueStore for Sled {
         Ok(found.map(|value| value.to_vec()))
     }
 
-    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
+    fn scan(
+        &self,
+        table: StoreTable,
+        keys: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, StoreError> {
         self.catch_panic("read", || {
             self.tree
-                .range(tree_key(table, from)..tree_key(table, to))
+                .range(tree_key(table, keys.start)..tree_key(table, keys.end))
+                .take(limit)
                 .map(|pair| pair.map(|(key, value)| (key[1..].to_vec(), value.to_vec())))
                 .collect()
         })

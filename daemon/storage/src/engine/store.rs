@@ -1,6 +1,7 @@
 //! The interface of a storage engine: two ordered maps of bytes that survive a power cut. Knows
 //! neither Raft nor the format of a value.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,8 +38,13 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// Returns the value under `key`.
     fn get(&self, table: StoreTable, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Returns all pairs from `from` (inclusive) to `to` (exclusive), in key order.
-    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError>;
+    /// Returns the first `limit` pairs with these keys, in key order.
+    fn scan(
+        &self,
+        table: StoreTable,
+        keys: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, StoreError>;
 }
 
 /// A key and its value.

@@ -3,6 +3,7 @@
 //! unknown.
 
 use std::fs::File;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -137,15 +138,14 @@ impl StoreWriter {
         get(&*self.store, &self.path, table, key)
     }
 
-    /// Returns the verified pairs from `from` (inclusive) to `to` (exclusive). Does not see queued
-    /// changes.
+    /// Returns the first `limit` pairs with these keys, verified. Does not see queued changes.
     pub fn scan(
         &self,
         table: StoreTable,
-        from: &[u8],
-        to: &[u8],
+        keys: Range<&[u8]>,
+        limit: usize,
     ) -> Result<Vec<KeyValue>, StoreError> {
-        let mut pairs = self.store.scan(table, from, to)?;
+        let mut pairs = self.store.scan(table, keys, limit)?;
         for (key, value) in &mut pairs {
             *value = unseal(&self.path, table, key, value)?;
         }

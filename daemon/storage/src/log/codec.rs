@@ -91,6 +91,19 @@ where
     Ok(entries)
 }
 
+/// Drops the records of the last entry, of which a part may be missing. Keeps them if they are the only ones.
+pub(super) fn without_last_entry(records: &[KeyValue]) -> &[KeyValue] {
+    let index = |(key, _): &KeyValue| parse_key(key).ok().map(|(index, _)| index);
+    let last = records.last().and_then(index);
+    let end = records.iter().rposition(|record| index(record) != last);
+    end.map_or(records, |end| &records[..=end])
+}
+
+/// Returns the keys of the entry with this index and length.
+pub(super) fn parts((index, length): (u64, usize)) -> impl Iterator<Item = Vec<u8>> {
+    (0..).take(length.div_ceil(MAX_PART)).map(move |number| key(index, number))
+}
+
 /// Key range of all parts of the entries in `range`.
 pub(super) fn keys(range: &Range<u64>) -> Range<Vec<u8>> {
     key(range.start, 0)..key(range.end, 0)

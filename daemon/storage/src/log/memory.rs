@@ -3,10 +3,11 @@
 
 use std::sync::RwLock;
 
-use openraft::{LogId, RaftTypeConfig, Vote};
+use openraft::{Entry, LogId, RaftTypeConfig, Vote};
 use tokio::sync::watch;
 
 use super::cache::LogCache;
+use super::lengths::EntryLengths;
 use crate::durable_index::DurableIndex;
 
 /// State that the writer's thread updates. Never holds the writer itself: its thread cannot join
@@ -25,11 +26,35 @@ pub(super) struct SharedLog<C: RaftTypeConfig> {
 pub(super) struct InMemoryLog<C: RaftTypeConfig> {
     pub purged: Option<LogId<C::NodeId>>,
     pub last: Option<LogId<C::NodeId>>,
-    /// First index of the log.
-    pub first: u64,
+    pub lengths: EntryLengths,
     /// Number of truncations and purges so far.
     pub removals: u64,
     pub recent: LogCache<C::Entry>,
+}
+
+impl<C: RaftTypeConfig<Entry = Entry<C>>> InMemoryLog<C> {
+    /// Returns a log without entries.
+    pub(super) fn after(purged: Option<LogId<C::NodeId>>) -> Self {
+        let first = purged.as_ref().map_or(0, |id| id.index + 1);
+        let (lengths, recent) = (EntryLengths::new(first), LogCache::new(first));
+        Self { last: purged.clone(), purged, lengths, removals: 0, recent }
+    }
+
+    /// Adds an entry of `length` bytes. The first one that the log ever has may have any index.
+    pub(super) fn push(&mut self, entry: Entry<C>, length: usize) -> Result<(), String> {
+        let index = entry.log_id.index;
+        if self.last.is_none() {
+            (self.lengths, self.recent) = (EntryLengths::new(index), LogCache::new(index));
+        }
+        if index != self.recent.end() {
+            let expected = self.recent.end();
+            return Err(format!("the log continues with entry {index}, expected entry {expected}"));
+        }
+        self.last = Some(entry.log_id.clone());
+        self.lengths.push(length);
+        self.recent.push(entry, length);
+        Ok(())
+    }
 }
 
 impl<C: RaftTypeConfig> SharedLog<C> {

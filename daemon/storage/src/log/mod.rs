@@ -6,6 +6,7 @@ mod codec;
 mod compat;
 #[cfg(test)]
 mod fuzz;
+mod lengths;
 mod memory;
 mod reader;
 mod store;

@@ -63,7 +63,7 @@ where
                 }
             };
             all.extend(recent);
-            return Ok(take_bytes(limit, all.iter()).map(|(entry, _)| entry.clone()).collect());
+            return Ok(all.into_iter().map(|(entry, _)| entry).collect());
         }
     }
 
@@ -71,9 +71,9 @@ where
     /// truncations and purges so far.
     fn split_range(&self, range: &Range<u64>, limit: usize) -> (Range<u64>, SizedEntries<C>, u64) {
         self.inner.log.with_log(|log| {
-            let range = range.start.max(log.first)..range.end.min(log.recent.end());
-            let tail: Vec<_> =
-                take_bytes(limit, log.recent.tail(&range).map(|(_, pair)| pair)).cloned().collect();
+            let start = range.start.max(log.lengths.first());
+            let range = start..log.lengths.end_within(start..range.end, limit);
+            let tail = log.recent.tail(&range).map(|(_, pair)| pair.clone()).collect();
             let first_recent = log.recent.tail(&range).next().map_or(range.end, |(i, _)| i);
             (range.start..first_recent, tail, log.removals)
         })
@@ -98,24 +98,20 @@ where
     }
 
     /// Reads all records of the entries of `range` that are on disk.
-    pub(super) async fn records(&self, range: &Range<u64>) -> Result<Vec<KeyValue>, StoreError> {
+    async fn records(&self, range: &Range<u64>) -> Result<Vec<KeyValue>, StoreError> {
         let keys = codec::keys(range);
         let inner = Arc::clone(&self.inner);
-        blocking(move || inner.writer.scan(StoreTable::Log, &keys.start, &keys.end)).await
+        blocking(move || inner.writer.scan(StoreTable::Log, &keys.start..&keys.end, usize::MAX))
+            .await
     }
-}
 
-/// Takes entries up to `limit` bytes in total, and at least one.
-fn take_bytes<'a, E: 'a>(
-    limit: usize,
-    entries: impl Iterator<Item = &'a (E, usize)>,
-) -> impl Iterator<Item = &'a (E, usize)> {
-    let mut before = 0usize;
-    entries.take_while(move |(_, len)| {
-        let first = before == 0;
-        before = before.saturating_add((*len).max(1));
-        first || before <= limit
-    })
+    /// If the log has more than `limit` bytes, returns the last index of its oldest entries that have half of that.
+    pub fn excess(&self, limit: usize) -> Option<u64> {
+        self.inner.log.with_log(|log| {
+            let is_long = log.lengths.bytes() > limit;
+            is_long.then(|| log.lengths.end_within(0..u64::MAX, limit / 2) - 1)
+        })
+    }
 }
 
 impl<C> RaftLogReader<C> for LogReader<C>

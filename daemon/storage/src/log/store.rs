@@ -13,7 +13,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use super::cache::LogCache;
 use super::codec;
 use super::memory::{InMemoryLog, SharedLog};
 use super::reader::{LogInner, LogReader};
@@ -28,6 +27,9 @@ use muster_types::error::chain;
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
 const PURGED: &[u8] = b"purged";
+
+/// Records that are read at once at a start: twice those of the largest entry.
+const LOADED_RECORDS: usize = 512;
 
 /// Vote and log of one node. Every write acknowledged to openraft is on disk, except the entries of
 /// a leader that is [ahead](Self::ahead_as).
@@ -55,28 +57,7 @@ where
         let writer = StoreWriter::open(directory)?;
         let purged: Option<LogId<C::NodeId>> = read(&writer, PURGED)?;
         read::<Vote<C::NodeId>>(&writer, VOTE)?;
-        let stored = codec::keys(&(0..u64::MAX));
-        let records = writer.scan(StoreTable::Log, &stored.start, &stored.end)?;
-        let entries = codec::decode::<C>(&records).map_err(|why| writer.undecodable(why))?;
-        let found = entries.first().map_or(0, |(entry, _)| entry.log_id.index);
-        let first = purged.as_ref().map_or(found, |id| id.index + 1);
-        let mut recent = LogCache::new(first);
-        let mut last = purged.clone();
-        for (entry, len) in entries {
-            if entry.log_id.index != recent.end() {
-                let why = format!(
-                    "the log continues with entry {}, expected entry {}",
-                    entry.log_id.index,
-                    recent.end()
-                );
-                return Err(writer.corrupt(why));
-            }
-            last = Some(entry.log_id.clone());
-            recent.push(entry, len);
-            recent.set_durable(recent.end());
-        }
-        let log =
-            Arc::new(SharedLog::new(InMemoryLog { purged, last, first, removals: 0, recent }));
+        let log = Arc::new(SharedLog::new(load(&writer, purged)?));
         let reader = LogReader { inner: Arc::new(LogInner { writer, log }) };
         Ok(Self { reader, snapshots, ahead: None, level_of })
     }
@@ -172,22 +153,10 @@ where
             lengths.push(encoded.len);
         }
         let end = self.with_log(|log| {
-            if let (None, Some(entry)) = (&log.last, entries.first()) {
-                log.first = entry.log_id.index;
-                log.recent = LogCache::new(log.first);
-            }
             for (entry, len) in entries.into_iter().zip(lengths) {
-                if entry.log_id.index != log.recent.end() {
-                    return Err(format!(
-                        "log entry {} does not follow entry {}",
-                        entry.log_id.index,
-                        log.recent.end()
-                    ));
-                }
-                log.last = Some(entry.log_id.clone());
-                log.recent.push(entry, len);
+                log.push(entry, len)?;
             }
-            Ok(log.recent.end())
+            Ok::<_, String>(log.recent.end())
         })?;
         let pending = PendingAppend { log: Arc::clone(&self.reader.inner.log), end: Some(end) };
         if is_ahead {
@@ -325,13 +294,14 @@ where
             }
             None => Vec::new(),
         };
+        // From the end, so that even an engine that tears the batch leaves no gap.
+        let changes = self.deletions(log_id.index..end).into_iter().rev();
         self.with_log(|log| {
             log.recent.truncate(log_id.index);
+            log.lengths.truncate(log_id.index);
             log.removals += 1;
             log.last = before.first().map(|entry| entry.log_id.clone()).or(log.purged.clone());
         });
-        // From the end, so that even an engine that tears the batch leaves no gap.
-        let changes = self.deletions(log_id.index..end).await.map_err(error)?.into_iter().rev();
         self.writer().write(changes.collect()).await.map_err(error)?;
         Ok(())
     }
@@ -342,19 +312,18 @@ where
     async fn purge(&mut self, log_id: LogId<C::NodeId>) -> Result<(), StorageError<C::NodeId>> {
         let error = |e: StoreError| StorageIOError::write_logs(to_any_error(&e));
         self.wait_until_covered(log_id.index).await.map_err(error)?;
-        let start = self.with_log(|log| log.first);
         let end = log_id.index + 1;
         self.wait_until_durable(end.min(self.with_log(|log| log.recent.end())))
             .await
             .map_err(error)?;
         let mut changes = vec![put(PURGED, &log_id).map_err(error)?];
-        changes.extend(self.deletions(start..end).await.map_err(error)?);
+        changes.extend(self.deletions(0..end));
         self.with_log(|log| {
             log.recent.purge(end);
             log.removals += 1;
             log.last = log.last.clone().max(Some(log_id.clone()));
             log.purged = Some(log_id);
-            log.first = end;
+            log.lengths.purge(end);
         });
         self.writer().write(changes).await.map_err(error)?;
         Ok(())
@@ -382,11 +351,35 @@ where
         }
     }
 
-    /// Returns the changes that delete the entries in `range`, which must all be on disk.
-    async fn deletions(&self, range: Range<u64>) -> Result<Vec<StoreChange>, StoreError> {
-        let records = self.reader.records(&range).await?;
-        let delete = |(key, _)| StoreChange::Delete { table: StoreTable::Log, key };
-        Ok(records.into_iter().map(delete).collect())
+    /// Returns the changes that delete the entries in `range`.
+    fn deletions(&self, range: Range<u64>) -> Vec<StoreChange> {
+        let delete = |key| StoreChange::Delete { table: StoreTable::Log, key };
+        self.with_log(|log| log.lengths.of(range).flat_map(codec::parts).map(delete).collect())
+    }
+}
+
+/// Reads and verifies all entries, a few at a time.
+fn load<C>(
+    writer: &StoreWriter,
+    purged: Option<LogId<C::NodeId>>,
+) -> Result<InMemoryLog<C>, StoreError>
+where
+    C: RaftTypeConfig<Entry = Entry<C>>,
+{
+    let (mut log, mut from) = (InMemoryLog::<C>::after(purged), 0);
+    loop {
+        let keys = codec::keys(&(from..u64::MAX));
+        let records = writer.scan(StoreTable::Log, &keys.start..&keys.end, LOADED_RECORDS)?;
+        let is_last = records.len() < LOADED_RECORDS;
+        let whole = if is_last { &records[..] } else { codec::without_last_entry(&records) };
+        for (entry, length) in codec::decode::<C>(whole).map_err(|why| writer.undecodable(why))? {
+            log.push(entry, length).map_err(|why| writer.corrupt(why))?;
+            log.recent.set_durable(log.recent.end());
+        }
+        if is_last {
+            return Ok(log);
+        }
+        from = log.recent.end();
     }
 }
 

@@ -74,8 +74,13 @@ impl KeyValueStore for TestStore {
         self.0.get(table, key)
     }
 
-    fn scan(&self, table: StoreTable, from: &[u8], to: &[u8]) -> Result<Vec<KeyValue>, StoreError> {
-        self.0.scan(table, from, to)
+    fn scan(
+        &self,
+        table: StoreTable,
+        keys: std::ops::Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, StoreError> {
+        self.0.scan(table, keys, limit)
     }
 }
 
