@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 command -v cargo >/dev/null || { echo "bench.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
 [[ $* != os && $* != protection ]] || exec tests/bench/os.sh "$1"
 # Standard output has the measurements only.
-deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps \
+deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linux gcc libc6-dev procps time \
   busybox-static curl openssl dnsperf containernetworking-plugins catatonit tmux >&2
 # For kubeadm. Debian's would replace the one of Docker's own packages.
 command -v containerd >/dev/null || deploy/prerequisites.sh containerd >&2

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use muster_files::concurrent::TemporaryFile;
@@ -30,8 +30,11 @@ pub(crate) enum FileError {
     Write(PathBuf, #[source] io::Error),
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] io::Error),
-    #[error("{} is too large: more than {max} bytes", path.display())]
-    TooLarge { path: PathBuf, max: usize },
+    #[error(
+        "{} is too large: {}more than {max} bytes",
+        path.display(), size.map(|size| format!("it has {size}, ")).unwrap_or_default()
+    )]
+    TooLarge { path: PathBuf, size: Option<usize>, max: usize },
     #[error("cannot remove {}", .0.display())]
     Remove(PathBuf, #[source] io::Error),
     /// One of several files could not be written, and some of the others could not be removed again.
@@ -82,7 +85,8 @@ fn read_from(
     let mut bytes = zeroize::Zeroizing::new(Vec::with_capacity(capacity));
     file.take(limit).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() > max {
-        return Err(FileError::TooLarge { path: path.to_owned(), max });
+        let size = size.filter(|size| *size > max);
+        return Err(FileError::TooLarge { path: path.to_owned(), size, max });
     }
     muster_config::decode_text(&bytes)
         .map(zeroize::Zeroizing::new)
@@ -118,6 +122,13 @@ impl PendingUserFile {
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), FileError> {
         self.file.as_file().write_all(bytes).map_err(|e| FileError::Write(self.target.clone(), e))
+    }
+
+    /// Lets everybody read the file, which has no secret.
+    pub(crate) fn public(self) -> Result<Self, FileError> {
+        let opened = self.as_file().set_permissions(fs::Permissions::from_mode(0o644));
+        opened.map_err(|error| FileError::Write(self.target.clone(), error))?;
+        Ok(self)
     }
 
     /// Syncs the file and renames it to its target. Fails if the target exists by now.

@@ -31,6 +31,11 @@ pub(crate) fn print_notice(text: &str) {
     progress::print_above(&format!("musterctl: {}", sanitize_lines(text)));
 }
 
+/// Prints the first of any number of notices, and counts the others.
+pub(crate) fn print_notices(lines: impl IntoIterator<Item = String>) {
+    muster_types::text::short_lines(lines).lines().for_each(print_notice);
+}
+
 /// Prints sentences for people to standard error.
 fn print_prose(text: &str) {
     if !text.is_empty() {

@@ -1,19 +1,32 @@
 //! The manifests of a configuration, read from it and from this machine's files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use data_encoding::HEXLOWER;
 use muster_config::{Manifest, ManifestSource, split_manifest};
-use muster_kubernetes::manifests::Manifests;
-use muster_types::kubernetes::ManifestObject;
+use muster_kubernetes::manifests::{DesiredObject, Manifests};
 use muster_types::limits::MAX_MANIFEST_FILE;
 use muster_units::releases::ReleaseStore;
 use ring::digest::{SHA256, digest};
 
 const MAX_FILE: u64 = MAX_MANIFEST_FILE as u64;
+
+/// Most objects of all manifests. The inventory, a Secret of at most 1 MiB, holds fewer.
+const MAX_OBJECTS: usize = 8192;
+
+/// Most manifests whose objects are remembered: more than one configuration has.
+const MAX_PARSED: usize = 256;
+
+/// The objects of one manifest, or its problem.
+type Parsed = Result<Arc<[DesiredObject]>, String>;
+
+/// The results of parsing, the one that was used last at the front. A source names its content, so none gets old.
+/// Locked while a manifest is read, so that only one text is in memory.
+static PARSED: Mutex<VecDeque<(ManifestSource, Parsed)>> = Mutex::new(VecDeque::new());
 
 /// Reads the objects. Of two objects with one name the second is a problem. May block.
 pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
@@ -23,9 +36,17 @@ pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
         let objects = objects(source, uploads).unwrap_or_else(|why| {
             let is_unfetched = matches!(source, ManifestSource::Upload(digest) if fetched(digest, uploads).is_none());
             loaded.problems.add(setting, why, is_unfetched);
-            Vec::new()
+            Arc::default()
         });
-        for object in objects {
+        let count = loaded.objects.len() + objects.len();
+        if count > MAX_OBJECTS {
+            let why = format!(
+                "with it the manifests have {count} objects, at most {MAX_OBJECTS} are allowed"
+            );
+            loaded.problems.add(setting, why, false);
+            continue;
+        }
+        for object in objects.iter().cloned() {
             if let Some(first) = origins.get(&object.name) {
                 let why = format!("{} is in {first} already", object.name);
                 loaded.problems.add(setting, why, false);
@@ -38,18 +59,36 @@ pub fn load(manifests: &[Manifest], uploads: &ReleaseStore) -> Manifests {
     loaded
 }
 
-/// Reads the objects of one manifest. May block.
-pub(crate) fn objects(
-    source: &ManifestSource,
-    uploads: &ReleaseStore,
-) -> Result<Vec<ManifestObject>, String> {
-    match source {
-        ManifestSource::Inline(text) => split_manifest(text),
+/// Returns the objects of one manifest, and checks that its file is there. May block.
+pub(crate) fn objects(source: &ManifestSource, uploads: &ReleaseStore) -> Parsed {
+    let mut known = PARSED.lock().unwrap_or_else(PoisonError::into_inner);
+    let text = text(source, uploads)?;
+    let at = known.iter().position(|(other, _)| other == source);
+    let (source, parsed) = at.and_then(|at| known.remove(at)).unwrap_or_else(|| {
+        let objects = split_manifest(&text).map(Vec::into_iter);
+        (source.clone(), objects.map(|all| all.map(|one| DesiredObject::new(one, &text)).collect()))
+    });
+    known.push_front((source, parsed.clone()));
+    let (mut objects, mut manifests) = (0, 0);
+    known.retain(|(source, parsed)| {
+        objects += parsed.as_ref().map_or(0, |all| all.len());
+        // An inline one has its text here, in pieces of about an object's size.
+        objects += if let ManifestSource::Inline(text) = source { text.len() >> 10 } else { 0 };
+        manifests += 1;
+        objects <= 2 * MAX_OBJECTS && manifests <= MAX_PARSED
+    });
+    parsed
+}
+
+/// Reads the text of a manifest, and verifies it. May block.
+pub(super) fn text(source: &ManifestSource, uploads: &ReleaseStore) -> Result<String, String> {
+    let bytes = match source {
+        ManifestSource::Inline(text) => return Ok(text.to_string()),
         ManifestSource::Upload(digest) => {
             let path = fetched(digest, uploads).ok_or(
                 "this node has not fetched it yet; if that lasts, repeat `musterctl config upload`",
             )?;
-            split(&read(&path).map_err(|error| format!("cannot read it: {error}"))?)
+            read(&path).map_err(|error| format!("cannot read it: {error}"))?
         }
         ManifestSource::File { path, sha256 } => {
             let bytes = read(path).map_err(|error| {
@@ -61,17 +100,14 @@ pub(crate) fn objects(
                     "the file on this node has the SHA-256 {found}, expected {sha256}"
                 ));
             }
-            split(&bytes)
+            bytes
         }
-    }
+    };
+    muster_config::decode_text(&bytes).map_err(|error| error.to_string())
 }
 
 fn fetched(digest: &str, uploads: &ReleaseStore) -> Option<PathBuf> {
     uploads.get(&digest.parse().ok()?)?.objects().ok()
-}
-
-fn split(file: &[u8]) -> Result<Vec<ManifestObject>, String> {
-    split_manifest(&muster_config::decode_text(file).map_err(|error| error.to_string())?)
 }
 
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
@@ -82,7 +118,7 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
             "it is no regular file of at most {MAX_FILE} bytes"
         )));
     }
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(usize::try_from(found.len()).unwrap_or_default());
     File::open(path)?.take(MAX_FILE).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
@@ -119,5 +155,18 @@ mod tests {
             problems.lasting.iter().all(|(setting, why)| why.contains(setting)),
             "{problems:?}"
         );
+    }
+
+    #[test]
+    fn a_manifest_is_parsed_once_and_its_file_is_still_checked() {
+        const TEXT: &str = "{apiVersion: v1, kind: Namespace, metadata: {name: once}}";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, TEXT).unwrap();
+        let sha256 = HEXLOWER.encode(digest(&SHA256, TEXT.as_bytes()).as_ref());
+        let source = ManifestSource::File { path: file.path().to_owned(), sha256 };
+        let read = || objects(&source, &ReleaseStore::new("/nowhere".into(), 0));
+        assert!(Arc::ptr_eq(&read().unwrap(), &read().unwrap()));
+        drop(file);
+        assert!(read().unwrap_err().contains("cannot read the file"));
     }
 }

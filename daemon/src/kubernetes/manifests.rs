@@ -1,14 +1,17 @@
 //! Applies the manifests of the configuration while this node leads. The other control-plane nodes check their files,
 //! so that an operator learns of a missing one before it is needed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, ManifestProblems, Manifests, reconcile};
 use muster_state::ClusterState;
 use muster_types::ConfigVersion;
 use muster_types::error::chain;
 use muster_units::releases::ReleaseStore;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -40,8 +43,9 @@ pub(super) async fn run(
     let mut has_any = false;
     let mut failing_since = None;
     loop {
-        let (version, leader) = (group.state().config_version(), metrics.borrow().current_leader);
-        let manifests = load(&group, uploads.clone()).await;
+        let (state, leader) = (group.state(), metrics.borrow().current_leader);
+        let version = state.config_version();
+        let manifests = load(state, uploads.clone()).await;
         has_any |= !manifests.objects.is_empty();
         if last.replace((version, leader)) != Some((version, leader)) {
             (delay, failing_since) = (FIRST_RETRY_DELAY, None);
@@ -52,7 +56,7 @@ pub(super) async fn run(
             status.set_manifests(judge(version, problems, Duration::ZERO));
         }
         let result = tokio::select! {
-            result = pass(&group, &mut client, &manifests, version) => result,
+            result = pass(&group, &mut client, (&manifests, &uploads), version) => result,
             Ok(()) = async { metrics.wait_for(|now| now.current_leader != leader).await.map(drop) } => continue,
         };
         let is_done = result.as_ref().is_ok_and(ManifestProblems::is_empty);
@@ -92,11 +96,10 @@ fn judge(version: ConfigVersion, problems: ManifestProblems, failing_for: Durati
     PartStatus { version, pending, failed }
 }
 
-/// Reads the manifests of this node's state.
-async fn load(group: &RaftGroup, uploads: ReleaseStore) -> Manifests {
-    let state = group.state();
+/// Reads the manifests of a state.
+async fn load(state: Arc<ClusterState>, uploads: ReleaseStore) -> Manifests {
     let read = move || Ok(manifest_files::load(&agreed::of_state(&state)?.manifests(), &uploads));
-    let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
+    let read = spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
     read.unwrap_or_else(|why: String| {
         let mut none = Manifests::default();
         none.problems.add(ALL_MANIFESTS, why, false);
@@ -108,7 +111,7 @@ async fn load(group: &RaftGroup, uploads: ReleaseStore) -> Manifests {
 async fn pass(
     group: &RaftGroup,
     client: &mut KubernetesApiClient,
-    manifests: &Manifests,
+    (manifests, uploads): (&Manifests, &ReleaseStore),
     version: ConfigVersion,
 ) -> Result<ManifestProblems, String> {
     if !group.is_leader() {
@@ -122,11 +125,19 @@ async fn pass(
     let birth = state.birth().filter(|_| state.config_version() == version);
     let cluster = birth.ok_or("the configuration has changed")?.cluster_id.to_string();
     let (begun_in, mut states) = (epoch(&state), group.watch_state());
+    let listed = agreed::of_state(&state)?.manifests();
+    let read = |setting: &str| {
+        let (manifest, uploads) =
+            (listed.iter().find(|one| one.setting == setting).cloned(), uploads.clone());
+        let read =
+            move || manifest_files::text(&manifest.ok_or("it is not listed")?.source, &uploads);
+        spawn_blocking(read).map(|read| read.map_err(|error| error.to_string()).flatten()).boxed()
+    };
     tokio::select! {
         biased;
         // A pass that outlasts a restore would take the restored inventory for its own.
         _ = states.wait_for(|now| epoch(now) != begun_in) => Err("etcd was restored".to_owned()),
-        result = reconcile(client, (&cluster, &begun_in), manifests) => result.map_err(|error| error.to_string()),
+        result = reconcile(client, (&cluster, &begun_in), manifests, &read) => result.map_err(|error| error.to_string()),
     }
 }
 

@@ -34,6 +34,7 @@ use super::telemetry::{self, TelemetrySettings};
 use super::tree::child_path;
 use super::tree::{self, Value, YamlNode};
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags};
+use muster_types::text::short_lines;
 use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
 
 /// Feature level from which nodes read anchors, merge keys, a final `---` and quoted numbers.
@@ -98,8 +99,9 @@ pub struct ConfigFilesError(pub Vec<(String, ConfigError)>);
 
 impl ConfigFilesError {
     fn lines(&self) -> String {
-        let files = self.0.iter().map(|(file, error)| error.in_file(file));
-        files.collect::<Vec<_>>().join("\n")
+        short_lines(self.0.iter().flat_map(|(file, error)| {
+            error.problems.iter().map(move |problem| format!("{file}:{problem}"))
+        }))
     }
 }
 

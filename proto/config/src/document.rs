@@ -1,6 +1,6 @@
 //! Reading and checking the whole document.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::blanks;
@@ -175,9 +175,16 @@ impl ConfigDocument {
         let mut names: BTreeSet<NodeName> = self.patches.names().cloned().collect();
         names.extend(self.hostname());
         names.extend(founders.iter().map(|(name, _)| name.clone()));
+        // Nodes with the same patches have the same document.
+        let mut alike = BTreeMap::<_, Vec<_>>::new();
         for name in &names {
-            if let Err(error) = self.effective(name) {
-                problems.extend(error);
+            alike.entry(self.patches.indexes_of(name)).or_default().push(name);
+        }
+        for names in alike.values() {
+            let patched = self.patched(names[0]);
+            rules::check(&patched, problems);
+            for name in names {
+                rules::hostname(&patched, name, problems);
             }
         }
         for id in self.patches.all().filter_map(|patch| patch.machines.first()) {

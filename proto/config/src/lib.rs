@@ -22,6 +22,7 @@ mod edit;
 mod effective;
 mod encoding;
 mod etcd_flags;
+mod events;
 mod field;
 mod fields;
 #[cfg(test)]
@@ -83,7 +84,7 @@ pub use field::{ChangeImpact, FieldDefinition, Patchability, RestartTarget};
 pub use fields::{CLUSTER_CONFIG, NODE_FILE};
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};
-pub use limits::{MAX_BYTES, MAX_FOUNDING_OPERATORS};
+pub use limits::{MAX_BYTES, MAX_CONFIG_FILES, MAX_FOUNDING_OPERATORS};
 pub use manifest_objects::split_manifest;
 pub use manifests::{Manifest, ManifestSource};
 pub use node_metadata::{NodeTaint, is_kubernetes_label};

@@ -17,7 +17,7 @@ pub(super) const MAX_DNS_SERVERS: usize = 8;
 pub(super) const MAX_STATIC_PEERS: usize = 64;
 
 /// Most files of the cluster's configuration.
-pub(super) const MAX_CONFIG_FILES: usize = 64;
+pub const MAX_CONFIG_FILES: usize = 64;
 
 /// Most labels of a node, and of a selection.
 pub(super) const MAX_LABELS: usize = 64;
@@ -28,8 +28,8 @@ pub(super) const MAX_SYSCTLS: usize = 256;
 /// Most files. Each is read back at intervals.
 pub(super) const MAX_FILES: usize = 256;
 
-/// Most patches, and most patterns of one patch. Every pattern with a wildcard is matched with every
-/// named node.
+/// Most patches, and most patterns of one patch. Patterns with the same fixed part are all matched
+/// with each named node that has it.
 pub(super) const MAX_PATCHES: usize = 256;
 
 /// Most additional flags of one program.
@@ -61,6 +61,12 @@ pub(super) const MAX_MANIFESTS: usize = 64;
 
 /// Most objects of one manifest. Each costs two requests in a pass.
 pub(super) const MAX_MANIFEST_OBJECTS: usize = 1024;
+
+/// Bytes of one object of a manifest. The API server takes no larger request (`MaxRequestBodyBytes`).
+pub(super) const MAX_OBJECT_BYTES: usize = 3 << 20;
+
+/// Most keys and values of a text above [`MAX_BYTES`]. Such a document of Talos has manifests, and a few hundred values.
+pub(super) const MAX_VALUES: usize = 32_768;
 
 /// Seconds between two snapshots of a node: from the few that a test can wait, to 30 days.
 pub(super) const SNAPSHOT_INTERVALS: std::ops::RangeInclusive<u64> = 5..=30 * 86_400;

@@ -2,10 +2,13 @@
 //!
 //! Kubernetes reads YAML 1.1, in which `0644` and `yes` have other values than in YAML 1.2. So the text stays as it is.
 
-use muster_types::kubernetes::{ManifestObject, ObjectName};
-use saphyr_parser::{Event, Parser, ScalarStyle};
+use std::ops::Range;
 
-use super::limits::MAX_MANIFEST_OBJECTS;
+use granit_parser::{Event, ScalarStyle};
+use muster_types::kubernetes::{ManifestObject, ObjectName};
+
+use super::events;
+use super::limits::{MAX_MANIFEST_OBJECTS, MAX_OBJECT_BYTES};
 use super::tree::invisible_cause;
 
 /// Splits a manifest into its objects. Documents without content are left out.
@@ -14,29 +17,42 @@ use super::tree::invisible_cause;
 /// The first problem with its line in `text`. It repeats nothing of the text, which may have secrets.
 pub fn split_manifest(text: &str) -> Result<Vec<ManifestObject>, String> {
     let mut objects = Vec::new();
-    for (line, text) in documents(text) {
-        let Some(name) = read_name(&text, line)? else { continue };
+    for (line, range) in documents(text) {
+        if range.len() > MAX_OBJECT_BYTES {
+            return Err(format!(
+                "has a document of {} bytes at its line {line}, and Kubernetes takes at most {MAX_OBJECT_BYTES}",
+                range.len()
+            ));
+        }
+        let Some(name) = read_name(&text[range.clone()], line)? else { continue };
         check_name(&name).map_err(|why| format!("has an object at its line {line} that {why}"))?;
         if objects.len() == MAX_MANIFEST_OBJECTS {
             return Err(format!("has more than {MAX_MANIFEST_OBJECTS} objects"));
         }
-        objects.push(ManifestObject { name, text });
+        objects.push(ManifestObject { name, range });
     }
     Ok(objects)
 }
 
-/// Returns each document with the number of its first line. Splits as kubectl does (`YAMLReader` of apimachinery).
-fn documents(text: &str) -> impl Iterator<Item = (usize, String)> {
+/// Returns the first line and the bytes of each document. Splits as kubectl does (`YAMLReader` of apimachinery).
+fn documents(text: &str) -> impl Iterator<Item = (usize, Range<usize>)> {
     let is_separator = |line: &str| {
         line.strip_prefix("---")
             .is_some_and(|rest| rest.trim().is_empty() || rest.trim_start().starts_with('#'))
     };
-    let mut lines = (1..).zip(text.split_inclusive('\n')).peekable();
+    let (mut lines, mut next) = ((1..).zip(text.split_inclusive('\n')).peekable(), 0);
     std::iter::from_fn(move || {
-        let first = lines.peek()?.0;
-        let document = lines.by_ref().map(|(_, line)| line).take_while(|line| !is_separator(line));
-        Some((first, document.collect()))
+        let (first, mut range) = (lines.peek()?.0, next..next);
+        for (_, line) in lines.by_ref() {
+            next += line.len();
+            if is_separator(line) {
+                break;
+            }
+            range.end = next;
+        }
+        Some((first, range))
     })
+    .filter(|(_, range)| !range.is_empty())
 }
 
 /// A list or mapping that is not complete yet.
@@ -49,7 +65,7 @@ enum Open {
 /// Reads the name of the object in a document. No alias is expanded.
 fn read_name(text: &str, first_line: usize) -> Result<Option<ObjectName>, String> {
     let (mut open, mut found) = (Vec::new(), None::<ObjectName>);
-    for event in Parser::new_from_str(text) {
+    for event in events::stream(text) {
         let at = |line: usize| first_line + line.saturating_sub(1);
         let (event, span) = event.map_err(|error| {
             let (line, cause) = (at(error.marker().line()), invisible_cause(text, first_line));
@@ -57,7 +73,7 @@ fn read_name(text: &str, first_line: usize) -> Result<Option<ObjectName>, String
         })?;
         let is_namespace = matches!(open.last(), Some(Open::Map(Some(key))) if key == "namespace");
         let value = match event {
-            Event::DocumentStart(_) if found.is_some() => {
+            Event::DocumentStart(..) if found.is_some() => {
                 let line = at(span.start.line());
                 return Err(format!("needs `---` on a line of its own at its line {line}"));
             }
@@ -74,7 +90,9 @@ fn read_name(text: &str, first_line: usize) -> Result<Option<ObjectName>, String
             Event::Scalar(value, ..) if open.is_empty() && ["", "~", "null"].contains(&&*value) => {
                 continue;
             }
-            Event::Scalar(value, ScalarStyle::Plain, ..) if value == "null" && is_namespace => {
+            Event::Scalar(value, ScalarStyle::Plain, ..)
+                if is_namespace && ["~", "null"].contains(&&*value) =>
+            {
                 "".into()
             }
             Event::Scalar(value, ..) => value,
@@ -162,7 +180,10 @@ metadata:
             let objects = split_manifest(&text).unwrap();
             let names: Vec<_> = objects.iter().map(|object| object.name.to_string()).collect();
             assert_eq!(names, ["Secret web/key", "ClusterRole a:b"]);
-            assert!(text.contains(&objects[0].text) && objects[0].text.contains("hunter2"));
+            let first = &text[objects[0].range.clone()];
+            assert!(
+                first.starts_with("kind: Secret") && first.trim_end().ends_with("namespace: web")
+            );
         }
     }
 
@@ -190,7 +211,9 @@ metadata:
                 let Ok(text) = std::str::from_utf8(bytes) else { return refused("not text") };
                 match split_manifest(text) {
                     Ok(objects) => {
-                        assert!(objects.iter().all(|object| text.contains(&object.text)));
+                        assert!(
+                            objects.iter().all(|object| text.get(object.range.clone()).is_some())
+                        );
                         FuzzVerdict::Accepted
                     }
                     Err(error) => refused(error),
@@ -202,10 +225,24 @@ metadata:
     /// The bug: the object was sent to the namespace "null".
     #[test]
     fn a_null_is_no_namespace() {
-        for (value, namespace) in [("null", ""), ("'null'", "null")] {
+        for (value, namespace) in [("null", ""), ("", ""), ("'null'", "null")] {
             let text =
                 format!("{{apiVersion: v1, kind: Pod, metadata: {{name: a, namespace: {value}}}}}");
             assert_eq!(split_manifest(&text).unwrap()[0].name.namespace, namespace);
         }
+    }
+
+    #[test]
+    fn a_document_may_be_as_large_as_a_request_to_kubernetes() {
+        let of_size = |bytes: usize| {
+            let head = "{apiVersion: v1, kind: A, metadata: {name: a}}\n#";
+            format!("{TWO}{head}{}", "x".repeat(bytes - head.len()))
+        };
+        assert_eq!(split_manifest(&of_size(MAX_OBJECT_BYTES)).unwrap().len(), 3);
+        let error = split_manifest(&of_size(MAX_OBJECT_BYTES + 1)).unwrap_err();
+        assert!(
+            error.contains("3145729 bytes at its line 17") && error.ends_with("3145728"),
+            "{error}"
+        );
     }
 }

@@ -25,8 +25,12 @@ pub(super) struct Patches {
     /// Indexes of the patches that list a name without a wildcard. A document may list many names,
     /// and each of these nodes is checked.
     by_name: BTreeMap<NodeName, Vec<usize>>,
-    /// Indexes of the patches with a wildcard, or for every name.
-    by_pattern: Vec<usize>,
+    /// Indexes of the patches for every name.
+    for_every_name: Vec<usize>,
+    /// Each pattern with a wildcard and the index of its patch, by the pattern's longest part without one.
+    by_part: BTreeMap<String, Vec<(Pattern, usize)>>,
+    /// The lengths of those parts.
+    part_lengths: BTreeSet<usize>,
     /// MAC addresses and UUID of the machine that reads the document.
     pub(super) machine: Vec<String>,
 }
@@ -35,7 +39,6 @@ pub(super) struct Patches {
 pub(super) struct Patch {
     /// Those with a wildcard.
     patterns: Vec<Pattern>,
-    is_for_every_name: bool,
     pub(super) role: Option<Role>,
     /// Labels that a node must have; empty for any.
     pub(super) labels: BTreeMap<String, String>,
@@ -109,7 +112,7 @@ impl Patches {
         change: YamlNode,
     ) -> &mut Patch {
         let index = self.all.len();
-        let is_for_every_name = names.is_none();
+        self.for_every_name.extend(names.is_none().then_some(index));
         let mut patterns = Vec::new();
         for pattern in names.into_iter().flatten() {
             match pattern.literal() {
@@ -117,11 +120,13 @@ impl Patches {
                 None => patterns.push(pattern),
             }
         }
-        if is_for_every_name || !patterns.is_empty() {
-            self.by_pattern.push(index);
+        for pattern in &patterns {
+            let part = pattern.longest_part();
+            self.part_lengths.insert(part.len());
+            self.by_part.entry(part.to_owned()).or_default().push((pattern.clone(), index));
         }
         let machines = Vec::new();
-        self.all.push(Patch { patterns, is_for_every_name, role, labels, machines, change });
+        self.all.push(Patch { patterns, role, labels, machines, change });
         &mut self.all[index]
     }
 
@@ -153,17 +158,22 @@ impl Patches {
 
     /// The patches that select this name, for any role, in file order.
     pub(super) fn of_name(&self, name: &NodeName) -> impl Iterator<Item = &Patch> {
-        let listed = self.by_name.get(name).into_iter().flatten().copied();
-        let matching = |index: &usize| {
-            let patch = &self.all[*index];
-            patch.is_for_every_name || patch.patterns.iter().any(|pattern| pattern.matches(name))
-        };
-        let matched = self.by_pattern.iter().copied().filter(matching);
-        let selected: BTreeSet<usize> = listed.chain(matched).collect();
-        selected
-            .into_iter()
-            .map(|index| &self.all[index])
-            .filter(|patch| self.is_for_this_machine(patch))
+        let selected = self.indexes_of(name).into_iter().map(|index| &self.all[index]);
+        selected.filter(|patch| self.is_for_this_machine(patch))
+    }
+
+    /// The indexes of the patches that select this name, on any machine.
+    pub(super) fn indexes_of(&self, name: &NodeName) -> BTreeSet<usize> {
+        let listed = self.by_name.get(name).into_iter().flatten().chain(&self.for_every_name);
+        let text = name.as_str();
+        let parts = self
+            .part_lengths
+            .iter()
+            .flat_map(|length| (0..).map_while(move |start| text.get(start..start + length)));
+        let parts: BTreeSet<_> = parts.collect();
+        let patterns = parts.into_iter().filter_map(|part| self.by_part.get(part)).flatten();
+        let matching = patterns.filter(|(pattern, _)| pattern.matches(name));
+        listed.chain(matching.map(|(_, index)| index)).copied().collect()
     }
 
     pub(super) fn is_for_this_machine(&self, patch: &Patch) -> bool {
@@ -215,7 +225,7 @@ mod tests {
             patches.add(Some(patterns(&names)), None, BTreeMap::new(), YamlNode::null(patch));
         }
         assert_eq!(patches.names().count(), 1 << 16);
-        assert!(patches.by_pattern.is_empty(), "a name without a wildcard is compared");
+        assert!(patches.by_part.is_empty(), "a name without a wildcard is compared");
         assert_eq!(selecting(&patches, "n77-255"), [77]);
     }
 }

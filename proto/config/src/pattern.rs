@@ -32,6 +32,11 @@ impl Pattern {
         self.0.parse().ok()
     }
 
+    /// Returns its longest part without a wildcard. Every name that it matches has that part.
+    pub(super) fn longest_part(&self) -> &str {
+        self.0.split(['*', '?']).max_by_key(|part| part.len()).unwrap_or_default()
+    }
+
     pub(super) fn matches(&self, name: &NodeName) -> bool {
         glob_matches(&self.0, name.as_str())
     }

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Most problems printed for one document; a file of another kind has thousands.
-const MAX_REPORTED: usize = 50;
+use muster_types::text::short_lines;
 
 /// One problem of a document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,12 +40,7 @@ impl ConfigError {
     }
 
     fn render(&self, prefix: &str) -> String {
-        let mut lines: Vec<String> =
-            self.problems.iter().take(MAX_REPORTED).map(|p| format!("{prefix}{p}")).collect();
-        if let Some(more) = self.problems.len().checked_sub(MAX_REPORTED).filter(|more| *more > 0) {
-            lines.push(format!("… and {more} more"));
-        }
-        lines.join("\n")
+        short_lines(self.problems.iter().map(|problem| format!("{prefix}{problem}")))
     }
 }
 

@@ -126,6 +126,15 @@ impl SourceNode {
         }
     }
 
+    /// Returns the bytes of memory that it takes, roughly.
+    pub fn weight(&self) -> usize {
+        let items = self.items().iter().map(Self::weight);
+        let pairs = self.pairs().iter().map(|(key, node)| key.len() + node.weight());
+        let own =
+            size_of::<(String, Self)>() + self.place.path.len() + self.text().map_or(0, str::len);
+        own + items.chain(pairs).sum::<usize>()
+    }
+
     /// Returns the value if it is a text.
     pub fn text(&self) -> Option<&str> {
         if let SourceValue::Scalar(scalar) = &self.value { scalar.as_str() } else { None }

@@ -11,8 +11,9 @@ use muster_types::text::sanitize_within;
 use saphyr_parser::{Event, Parser, ScalarStyle, Span};
 use zeroize::Zeroizing;
 
+use super::events;
 use super::leaf::Leaf;
-use super::limits::MAX_BYTES;
+use super::limits::{MAX_BYTES, MAX_VALUES};
 use super::problem::Problems;
 
 /// Maximum nesting of lists and mappings. The fields need eight levels.
@@ -259,6 +260,12 @@ pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
 
 /// Like [`load`], for all documents that are not empty.
 pub(super) fn load_all(text: &str, problems: &mut Problems) -> Option<Vec<YamlNode>> {
+    if text.len() > MAX_BYTES
+        && let Err((line, why)) = count_values(text)
+    {
+        problems.add(line, "", why);
+        return None;
+    }
     let mut parser = Parser::new_from_str(text);
     let budget = text.len().saturating_mul(EXPANSION_PER_BYTE).min(MAX_EXPANSION);
     let mut builder = Builder { budget, ..Builder::default() };
@@ -277,6 +284,26 @@ pub(super) fn load_all(text: &str, problems: &mut Problems) -> Option<Vec<YamlNo
         }
     }
     Some(builder.roots)
+}
+
+/// Refuses a text with too many values before any is kept. The error has the line.
+fn count_values(text: &str) -> Result<(), (usize, String)> {
+    let mut count = 0;
+    for event in events::stream(text) {
+        let (event, span) = event.map_err(|error| {
+            let why = format!("is not YAML: {}{}", error.info(), invisible_cause(text, 1));
+            (error.marker().line().max(1), why)
+        })?;
+        count += usize::from(event.is_node());
+        if count > MAX_VALUES {
+            let why = format!(
+                "has {} bytes, and more than the {MAX_VALUES} keys and values that so large a file may have",
+                text.len()
+            );
+            return Err((span.start.line().max(1), why));
+        }
+    }
+    Ok(())
 }
 
 /// Names a probable cause of a syntax error that an editor does not show, as a suffix of the error's message. Empty if

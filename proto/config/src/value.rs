@@ -273,7 +273,9 @@ pub(super) fn file_content(text: &str) -> Result<String, String> {
 /// Contents of an inline manifest.
 pub(super) fn manifest(text: &str) -> Result<Arc<str>, String> {
     not_redacted(text)?;
-    split_manifest(text).map(|_| text.into())
+    // A stored configuration may have control characters. The API server reports them.
+    let printable = text.replace(|c: char| c.is_control() && !c.is_ascii_whitespace(), "?");
+    split_manifest(&printable).map(|_| text.into())
 }
 
 /// SHA-256 as `sha256sum` prints it.

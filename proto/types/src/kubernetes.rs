@@ -12,6 +12,9 @@ use crate::subnet::Subnet;
 /// Port of the API server on every control-plane node.
 pub const API_SERVER_PORT: u16 = 6443;
 
+/// Port at which kubelet serves the API server, and metrics.
+pub const KUBELET_PORT: u16 = 10250;
+
 /// The first user of the units. Debian and systemd assign none from here to 61183.
 const FIRST_USER: u32 = 60_800;
 
@@ -291,18 +294,11 @@ impl fmt::Display for ObjectName {
 }
 
 /// One document of a manifest.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestObject {
     pub name: ObjectName,
-    /// The YAML as it was written. Only the API server interprets it.
-    pub text: String,
-}
-
-/// Omits the text: the object may be a Secret.
-impl fmt::Debug for ManifestObject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.name)
-    }
+    /// Its bytes in the manifest's text. Only the API server interprets them.
+    pub range: std::ops::Range<usize>,
 }
 
 #[cfg(test)]

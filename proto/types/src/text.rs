@@ -1,6 +1,10 @@
 //! Text of other machines, made safe for this one's log, status and errors. Any host may answer at
 //! an address. Its text must not add lines to a log or steer an operator's terminal.
 
+/// Most lines of [`short_lines`], and their most bytes.
+const MAX_LINES: usize = 50;
+const MAX_LINES_BYTES: usize = 8_000;
+
 /// The longest line that [`sanitize`] returns, in bytes.
 const MAX_LINE: usize = 512;
 
@@ -52,6 +56,24 @@ pub fn short_list(names: &[String]) -> String {
     }
 }
 
+/// Joins the first lines of a list of problems, and counts the others. A file of the wrong kind has thousands.
+pub fn short_lines(lines: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+    let (mut lines, mut shown, mut left) = (lines.into_iter(), Vec::new(), MAX_LINES_BYTES);
+    while shown.len() < MAX_LINES
+        && left > 0
+        && let Some(line) = lines.next()
+    {
+        let mut line = line.to_string();
+        line.truncate(line.floor_char_boundary(left.max(MAX_LINE)));
+        left = left.saturating_sub(line.len() + 1);
+        shown.push(line);
+    }
+    shown.extend(
+        Some(lines.count()).filter(|more| *more > 0).map(|more| format!("… and {more} more")),
+    );
+    shown.join("\n")
+}
+
 /// Like [`sanitize`], for text of any length that may have several lines.
 pub fn sanitize_lines(text: &str) -> String {
     text.chars().map(|c| if is_safe(c) || c == '\n' { c } else { ' ' }).collect()
@@ -92,5 +114,13 @@ mod tests {
     fn one_of_something_is_singular() {
         let texts = [counted(0, "node"), counted(1, "node"), counted(2, "address")];
         assert_eq!(texts, ["0 nodes", "1 node", "2 addresses"]);
+    }
+
+    #[test]
+    fn a_list_of_problems_is_short_in_lines_and_in_bytes() {
+        assert_eq!(short_lines(["a", "b"]), "a\nb");
+        assert!(short_lines(0..1000).ends_with("49\n… and 950 more"));
+        let long = short_lines(vec!["ä".repeat(3000); 40]);
+        assert!(long.len() < 9_000 && long.ends_with("… and 38 more"), "{}", long.len());
     }
 }

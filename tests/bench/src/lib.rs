@@ -19,6 +19,7 @@ mod failover;
 mod floating;
 mod growth;
 mod idle;
+mod inputs;
 mod joins;
 mod kubernetes;
 mod members;
@@ -104,6 +105,11 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "operators",
         about: "configuration, calls, logs and events",
         run: operators::run,
+    },
+    BenchSection {
+        name: "inputs",
+        about: "processor time and memory of commands, for an input and for ten times as much",
+        run: inputs::run,
     },
     BenchSection { name: "metrics", about: "duration of a scrape", run: metrics::run },
     BenchSection {

@@ -5,6 +5,7 @@ mod components;
 mod config;
 mod dashboard;
 mod import;
+mod limits;
 mod local;
 mod log_destinations;
 mod monitoring;

@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_config::{BLANK_VALUE, ClusterConfig, ConfigFilesError, MAX_BYTES, SourceNode};
+use muster_config::{
+    BLANK_VALUE, ClusterConfig, ConfigFilesError, MAX_BYTES, MAX_CONFIG_FILES, SourceNode,
+};
 use muster_messages::operator::ConfigFile;
 use muster_types::ConfigFiles;
+use muster_types::text::short_lines;
 use similar::TextDiff;
 
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::files::{self, FileError};
-use crate::output::print_notice;
+use crate::output::print_notices;
 
 /// Name of a configuration that is not a directory, so that the same text is always the same version.
 pub(super) const SINGLE_FILE: &str = "cluster.yaml";
@@ -35,7 +38,12 @@ pub(crate) enum ConfigInputError {
          {WITHOUT_SETTINGS}"
     )]
     Empty(String),
-    #[error("a key has no value, perhaps because a variable is not set; nothing was changed\n{}", .0.join("\n"))]
+    #[error(
+        "{} has {}, at most {} are allowed; nothing was changed\ntry: name a directory with only these documents",
+        .directory.display(), .found, .max
+    )]
+    TooMuch { directory: PathBuf, found: String, max: usize },
+    #[error("a key has no value, perhaps because a variable is not set; nothing was changed\n{}", short_lines(.0))]
     Blanks(Vec<String>),
     #[error("the configuration has mistakes; nothing was changed\n{0}")]
     Invalid(ConfigFilesError),
@@ -55,6 +63,7 @@ impl CommandError for ConfigInputError {
             Self::Invalid(_)
             | Self::MachineDocument(_)
             | Self::RefusedAdditions(_)
+            | Self::TooMuch { .. }
             | Self::Blanks(_) => ExitCode::Config,
             _ => ExitCode::Failed,
         }
@@ -103,9 +112,9 @@ fn check_new(file: &str, text: &str) -> Result<(), ConfigInputError> {
         let lines = blanks.iter().map(|blank| format!("{file}:{blank}"));
         return Err(ConfigInputError::Blanks(lines.collect()));
     }
-    for place in root.blanks() {
-        print_notice(&format!("{place} has no value, so it is not set"));
-    }
+    print_notices(
+        root.blanks().iter().map(|place| format!("{place} has no value, so it is not set")),
+    );
     Ok(())
 }
 
@@ -123,24 +132,47 @@ pub(super) fn reject_blanks<'a>(
 pub(super) fn list(directory: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), ConfigInputError> {
     let failed = |error| ConfigInputError::Directory(directory.to_owned(), error);
     let entries = directory.read_dir().map_err(failed)?.map(|entry| Ok(entry?.path()));
-    let (mut files, mut directories) = (Vec::new(), Vec::new());
+    let (mut files, mut directories, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
     for entry in entries.collect::<io::Result<BTreeSet<_>>>().map_err(failed)? {
         let is_yaml = entry.extension().is_some_and(|end| end == "yaml" || end == "yml");
         let is_hidden =
             entry.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
         match (is_hidden, is_yaml) {
             (true, false) => {}
-            (true, true) => skip(&entry, "it is hidden"),
+            (true, true) => skipped.push(skipping(&entry, "it is hidden")),
             _ if entry.is_dir() => directories.push(entry),
             (false, true) => files.push(entry),
-            (false, false) => skip(&entry, "its name does not end in .yaml or .yml"),
+            (false, false) => {
+                skipped.push(skipping(&entry, "its name does not end in .yaml or .yml"));
+            }
         }
     }
+    print_notices(skipped);
     Ok((files, directories))
 }
 
-pub(super) fn skip(path: &Path, why: &str) {
-    print_notice(&format!("{} is skipped: {why}", path.display()));
+/// Returns the notice for a file that is not read.
+pub(super) fn skipping(path: &Path, why: &str) -> String {
+    format!("{} is skipped: {why}", path.display())
+}
+
+/// Refuses more files or bytes than these limits, before any file is read.
+pub(super) fn check_amount(
+    directory: &Path,
+    files: &[PathBuf],
+    (max_files, max_bytes): (usize, usize),
+) -> Result<(), ConfigInputError> {
+    let refuse =
+        |found, max| Err(ConfigInputError::TooMuch { directory: directory.to_owned(), found, max });
+    if files.len() > max_files {
+        return refuse(format!("{} YAML files", files.len()), max_files);
+    }
+    let bytes: u64 = files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    // UTF-16 has twice the bytes of the text that counts.
+    if bytes / 2 > max_bytes as u64 {
+        return refuse(format!("{bytes} bytes of YAML"), max_bytes);
+    }
+    Ok(())
 }
 
 fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
@@ -148,9 +180,8 @@ fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
         return Ok([(SINGLE_FILE.to_owned(), read_text(path)?)].into());
     }
     let (paths, directories) = list(path)?;
-    for directory in directories {
-        skip(&directory, "subdirectories are not read");
-    }
+    check_amount(path, &paths, (MAX_CONFIG_FILES, MAX_BYTES))?;
+    print_notices(directories.iter().map(|below| skipping(below, "subdirectories are not read")));
     let mut files = ConfigFiles::new();
     for entry in paths {
         let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -27,7 +27,8 @@ use super::talos::merge::{difference, merge, yaml};
 use super::talos::settings::{self, Fields, nest};
 use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallError};
-use crate::output::{Printer, print_notice};
+use crate::output::{Printer, print_notice, print_notices};
+use muster_types::text::short_lines;
 
 /// Patch the configuration of the nodes of --node, or of all, as talosctl does: lists are appended to
 #[derive(Debug, Args)]
@@ -116,9 +117,8 @@ pub(crate) async fn apply_to_members(
     let (before, options) = base(api, options).await?;
     let mut change = DraftVersion::of(&before);
     change.replace(&targets, &layers.iter().collect::<Vec<_>>())?;
-    for line in lines(&change.findings, NOT_CONVERTED) {
-        print_notice(&format!("not applied: {line}"));
-    }
+    let lost = lines(&change.findings, NOT_CONVERTED);
+    print_notices(lost.iter().map(|line| format!("not applied: {line}")));
     for line in &change.kept {
         print_notice(line);
     }
@@ -233,11 +233,10 @@ impl<'a> DraftVersion<'a> {
 
     fn reject_losses(&self) -> Result<(), LayerError> {
         if self.findings.iter().any(Finding::is_loss) {
-            return Err(LayerError::Invalid(lines(&self.findings, NOT_CONVERTED).join("\n")));
+            return Err(LayerError::Invalid(short_lines(lines(&self.findings, NOT_CONVERTED))));
         }
-        for line in lines(&self.findings, NOT_NEEDED) {
-            print_notice(&format!("not needed: {line}"));
-        }
+        let unneeded = lines(&self.findings, NOT_NEEDED);
+        print_notices(unneeded.iter().map(|line| format!("not needed: {line}")));
         Ok(())
     }
 
@@ -279,7 +278,7 @@ impl<'a> DraftVersion<'a> {
                 "no field is a setting of Muster\ntry: musterctl get machineconfig".to_owned(),
             );
         }
-        if refusal.is_empty() { Ok(()) } else { Err(LayerError::Invalid(refusal.join("\n"))) }
+        if refusal.is_empty() { Ok(()) } else { Err(LayerError::Invalid(short_lines(refusal))) }
     }
 
     fn set_patch(

@@ -127,7 +127,7 @@ impl Build {
         };
         let written = write_archive(&mut pending.as_file(), &signed, read);
         written.map_err(ReleaseError::archive(file))?;
-        pending.commit()?;
+        pending.public()?.commit()?;
         Ok(out.show(&ReleaseView::new(file, &signed))?)
     }
 

@@ -34,5 +34,5 @@ pub(super) fn replace(path: &Path, signed: &SignedManifest) -> Result<(), Comman
         Err(error) => Err(io::Error::other(error)),
     };
     write_archive(&mut pending.as_file(), signed, read).map_err(ReleaseError::archive(path))?;
-    Ok(pending.replace()?)
+    Ok(pending.public()?.replace()?)
 }

@@ -47,14 +47,14 @@ impl Import {
         let local = ReleaseSource { location: &file, architecture, plain_http }.fetch().await?;
         let mut release = local.open()?;
         let signed = release.signed().clone();
+        // A node would keep the good chunks of a damaged file for a while.
+        super::file::check_contents(&mut release).map_err(ReleaseError::archive(&local.name))?;
         // Any refusal is left to the node.
         if !api.context().description.release_keys.is_empty()
             && let keys = ClusterKeys::fetch(api).await?
             && keys.is_pending
             && keys.verify(&signed).is_ok()
         {
-            super::file::check_contents(&mut release)
-                .map_err(ReleaseError::archive(&local.name))?;
             keys.establish(api).await?;
         }
         let node = send(&local, &signed, api).await?;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use kube::core::Status;
 use muster_types::text::sanitize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -120,6 +121,11 @@ impl KubernetesApiClient {
 
     /// Reads an object.
     pub async fn get(&mut self, path: &str) -> Result<Value, ApiError> {
+        self.get_as(path).await
+    }
+
+    /// Reads the part of an object that `T` has.
+    pub(crate) async fn get_as<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, ApiError> {
         serde_json::from_str(&self.call(path, None, PATIENCE).await?).map_err(ApiError::no_answer)
     }
 
@@ -158,12 +164,12 @@ impl KubernetesApiClient {
     }
 
     /// Like [`Self::change`], with the body as text. Returns the object as it is stored.
-    pub(crate) async fn send(
+    pub(crate) async fn send<T: DeserializeOwned>(
         &mut self,
         verb: WriteVerb,
         path: &str,
         body: &str,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<T, ApiError> {
         serde_json::from_str(&self.call(path, Some((verb, body)), PATIENCE).await?)
             .map_err(ApiError::no_answer)
     }

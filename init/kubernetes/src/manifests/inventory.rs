@@ -1,6 +1,7 @@
 //! The inventory: the objects that Muster has applied. It decides what to apply and what to delete. Pure.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use data_encoding::HEXLOWER;
 use muster_types::kubernetes::{ManifestObject, ObjectName};
@@ -43,8 +44,22 @@ impl Record {
     }
 }
 
-fn digest_of(object: &ManifestObject) -> String {
-    HEXLOWER.encode(&digest(&SHA256, object.text.as_bytes()).as_ref()[..16])
+/// An object of a manifest, without its text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DesiredObject {
+    pub name: ObjectName,
+    /// Its bytes in the manifest's text.
+    pub(super) range: Range<usize>,
+    digest: String,
+}
+
+impl DesiredObject {
+    /// `manifest`: the text that has the object.
+    pub fn new(object: ManifestObject, manifest: &str) -> Self {
+        let ManifestObject { name, range } = object;
+        let digest = digest(&SHA256, manifest[range.clone()].as_bytes());
+        Self { name, range, digest: HEXLOWER.encode(&digest.as_ref()[..16]) }
+    }
 }
 
 impl Inventory {
@@ -63,7 +78,7 @@ impl Inventory {
     pub(super) fn enter_epoch<'a>(
         &mut self,
         epoch: &str,
-        desired: impl Iterator<Item = &'a ManifestObject>,
+        desired: impl Iterator<Item = &'a DesiredObject>,
     ) {
         if self.epoch != epoch {
             let names: BTreeSet<_> = desired.map(|object| &object.name).collect();
@@ -73,9 +88,8 @@ impl Inventory {
     }
 
     /// Returns true if the object has been applied with this text.
-    pub(super) fn has(&self, object: &ManifestObject) -> bool {
-        let digest = digest_of(object);
-        self.objects.iter().any(|known| known.name == object.name && known.digest == digest)
+    pub(super) fn has(&self, object: &DesiredObject) -> bool {
+        self.objects.iter().any(|known| known.digest == object.digest && known.name == object.name)
     }
 
     /// Notes that the object may change now. Without it, a return to the old text could be taken for no change.
@@ -88,7 +102,7 @@ impl Inventory {
     /// Notes that the objects which are not desired may be deleted now.
     pub(super) fn invalidate_others<'a>(
         &mut self,
-        desired: impl Iterator<Item = &'a ManifestObject>,
+        desired: impl Iterator<Item = &'a DesiredObject>,
     ) {
         let names: BTreeSet<_> = desired.map(|object| &object.name).collect();
         for known in self.objects.iter_mut().filter(|known| !names.contains(&known.name)) {
@@ -97,12 +111,12 @@ impl Inventory {
     }
 
     /// Records an applied object. Its other names are forgotten. `is_new`: it did not exist before this change.
-    pub(super) fn insert(&mut self, object: &ManifestObject, uid: &str, is_new: bool) {
+    pub(super) fn insert(&mut self, object: &DesiredObject, uid: &str, is_new: bool) {
         let created = is_new || self.objects.iter().any(|known| known.uid == uid && known.created);
         let record = Record {
             name: object.name.clone(),
             uid: uid.to_owned(),
-            digest: digest_of(object),
+            digest: object.digest.clone(),
             created,
         };
         let is_same = |known: &Record| known.name == record.name || known.uid == record.uid;
@@ -117,7 +131,7 @@ impl Inventory {
 
     /// Returns the objects that are no longer in the manifests, the last one first. Empty until all others are
     /// applied: one that is not may be an old object under a new name, or its replacement.
-    pub(super) fn obsolete(&self, desired: &[&ManifestObject]) -> Vec<Record> {
+    pub(super) fn obsolete(&self, desired: &[&DesiredObject]) -> Vec<Record> {
         if !desired.iter().all(|object| self.has(object)) {
             return Vec::new();
         }
@@ -132,10 +146,10 @@ mod tests {
 
     use super::*;
 
-    fn object(namespace: &str, name: &str, text: &str) -> ManifestObject {
+    fn object(namespace: &str, name: &str, text: &str) -> DesiredObject {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
         let name = ObjectName { api_version: "v1".into(), kind: "Service".into(), namespace, name };
-        ManifestObject { name, text: text.to_owned() }
+        DesiredObject::new(ManifestObject { name, range: 0..text.len() }, text)
     }
 
     fn inventory() -> Inventory {
@@ -145,7 +159,7 @@ mod tests {
         inventory
     }
 
-    fn obsolete(inventory: &Inventory, desired: &[&ManifestObject]) -> Vec<String> {
+    fn obsolete(inventory: &Inventory, desired: &[&DesiredObject]) -> Vec<String> {
         inventory.obsolete(desired).into_iter().map(|record| record.uid).collect()
     }
 

@@ -7,16 +7,19 @@ mod store;
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use hyper::StatusCode;
-use muster_types::kubernetes::{ManifestObject, ObjectName};
+use muster_types::kubernetes::ObjectName;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use tracing::{info, warn};
 
 use self::discovery::Discovery;
-pub use self::inventory::KEPT_KINDS;
+pub use self::inventory::{DesiredObject, KEPT_KINDS};
 use self::inventory::{Inventory, Record};
 use self::store::StoredInventory;
-use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 
 const DEFINITION: &str = "CustomResourceDefinition";
 
@@ -30,7 +33,7 @@ pub const ALL_MANIFESTS: &str = "manifests";
 #[derive(Debug, Default)]
 pub struct Manifests {
     /// Each object with the name of its manifest, in their order.
-    pub objects: Vec<(String, ManifestObject)>,
+    pub objects: Vec<(String, DesiredObject)>,
     /// The manifests that cannot be used. With any, nothing is deleted.
     pub problems: ManifestProblems,
 }
@@ -63,9 +66,27 @@ impl ManifestProblems {
     }
 }
 
+/// Reads the text of the manifest with this name. All texts together may not fit into memory.
+pub type TextReader<'a> = &'a (dyn Fn(&str) -> BoxFuture<'static, Result<String, String>> + Sync);
+
+/// The part of the API's reply that is read. As a tree, a whole object takes up to a hundred times its size.
+#[derive(Deserialize)]
+struct Applied {
+    metadata: AppliedMetadata,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AppliedMetadata {
+    #[serde(default)]
+    uid: String,
+    deletion_timestamp: Option<String>,
+}
+
 /// One pass over the manifests.
 struct Pass<'a> {
     client: &'a mut KubernetesApiClient,
+    read: TextReader<'a>,
     discovery: Discovery,
     inventory: Inventory,
     problems: ManifestProblems,
@@ -82,6 +103,7 @@ pub async fn reconcile(
     client: &mut KubernetesApiClient,
     (cluster, epoch): (&str, &str),
     manifests: &Manifests,
+    read: TextReader<'_>,
 ) -> Result<ManifestProblems, ApiError> {
     let mut stored = StoredInventory::read(client, cluster).await?;
     let mut inventory = stored.inventory.clone();
@@ -103,7 +125,7 @@ pub async fn reconcile(
     let problems = manifests.problems.clone();
     let defines_kinds = manifests.objects.iter().any(|(_, object)| object.name.kind == DEFINITION);
     let mut pass =
-        Pass { client, discovery: Discovery::default(), inventory, problems, defines_kinds };
+        Pass { client, read, discovery: Discovery::default(), inventory, problems, defines_kinds };
     let result = pass.run(&changed, manifests).await;
     stored.write(pass.client, &pass.inventory).await?;
     result.map(|()| pass.problems)
@@ -123,12 +145,22 @@ enum ChangeError {
 impl Pass<'_> {
     async fn run(
         &mut self,
-        changed: &[&(String, ManifestObject)],
+        changed: &[&(String, DesiredObject)],
         manifests: &Manifests,
     ) -> Result<(), ApiError> {
-        for (manifest, object) in changed {
-            if let Err(error) = self.apply(object).await {
-                self.report(manifest, "apply", &object.name, error).await?;
+        for objects in changed.chunk_by(|one, other| one.0 == other.0) {
+            let manifest = &objects[0].0;
+            let text = match (self.read)(manifest).await {
+                Ok(text) => text,
+                Err(why) => {
+                    self.problems.add(manifest, why, true);
+                    continue;
+                }
+            };
+            for (_, object) in objects {
+                if let Err(error) = self.apply(object, &text[object.range.clone()]).await {
+                    self.report(manifest, "apply", &object.name, error).await?;
+                }
             }
         }
         for (manifest, object) in
@@ -184,22 +216,22 @@ impl Pass<'_> {
         Ok(())
     }
 
-    async fn apply(&mut self, object: &ManifestObject) -> Result<(), ChangeError> {
+    async fn apply(&mut self, object: &DesiredObject, text: &str) -> Result<(), ChangeError> {
         let path = self
             .discovery
             .path(self.client, &object.name)
             .await?
             .ok_or(ChangeError::UnknownKind)?;
-        let is_new = match self.client.get(&path).await {
+        let is_new = match self.client.get_as::<IgnoredAny>(&path).await {
             Err(error) if error.is_not_found() => true,
             found => found.map(|_| false)?,
         };
-        let applied = self.client.send(WriteVerb::Apply, &path, &object.text).await?;
+        let Applied { metadata } = self.client.send(WriteVerb::Apply, &path, text).await?;
         // The API accepts the change, and deletes the object once its finalizers are done.
-        if applied["metadata"]["deletionTimestamp"].is_string() {
+        if metadata.deletion_timestamp.is_some() {
             return Err(ChangeError::Terminating);
         }
-        self.inventory.insert(object, text(&applied["metadata"]["uid"]), is_new);
+        self.inventory.insert(object, &metadata.uid, is_new);
         info!(object = %object.name, "applied an object of a manifest");
         Ok(())
     }

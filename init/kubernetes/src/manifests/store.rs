@@ -53,7 +53,7 @@ impl StoredInventory {
             Value::Null => (WriteVerb::Create, SECRETS.to_owned()),
             _ => (WriteVerb::Merge, format!("{SECRETS}/{NAME}")),
         };
-        let mut stored = client.send(verb, &path, &secret.to_string()).await?;
+        let mut stored: Value = client.send(verb, &path, &secret.to_string()).await?;
         *self =
             Self { inventory: new.clone(), version: stored["metadata"]["resourceVersion"].take() };
         Ok(())

@@ -5,16 +5,25 @@ use std::time::SystemTime;
 
 use muster_config::{SourceNode, SourcePlace};
 use muster_types::Role;
+use muster_types::text::short_lines;
 use serde_json::json;
 
 use super::convert::{HOSTNAME, Machine};
-use crate::cli::config::files::{ConfigInputError, list, skip};
+use crate::cli::config::files::{ConfigInputError, check_amount, list, skipping};
 use crate::cli::config::talos::documents::role_of;
-use crate::cli::config::talos::layer::{Layer, apply_layers};
+use crate::cli::config::talos::layer::{Layer, LayerError, apply_layers};
 use crate::cli::failure::CommandFailure;
+use crate::output::print_notices;
 
 /// Most levels of subdirectories. A link may lead back to a parent.
 const MAX_DEPTH: usize = 3;
+
+/// Most files of a directory.
+const MAX_FILES: usize = 4096;
+
+/// Most bytes of memory for the files, and again for the machines, each with its own copy of what they share. A usual
+/// document takes 100 kB.
+const MAX_WEIGHT: usize = 128 << 20;
 
 /// The patches of the command line.
 #[derive(Default)]
@@ -56,32 +65,55 @@ impl File {
 
 /// Reads files and directories, in the order of the arguments and then of the names.
 pub(super) fn read(arguments: &[PathBuf]) -> Result<Vec<File>, CommandFailure> {
-    let mut files = Vec::new();
+    let (mut files, mut skipped, mut weight) = (Vec::new(), Vec::new(), 0);
     for (argument, path) in arguments.iter().enumerate() {
-        if !path.is_dir() {
-            files.push(File::new(Layer::read(path)?.not_empty()?, argument, false));
-            continue;
-        }
-        let found = find(path, MAX_DEPTH)?;
+        let is_directory = path.is_dir();
+        let found =
+            if is_directory { find(path, MAX_DEPTH, &mut skipped)? } else { vec![path.clone()] };
         if found.is_empty() {
             return Err(ConfigInputError::NoFiles(path.clone()).into());
         }
+        if is_directory {
+            check_amount(path, &found, (MAX_FILES, MAX_WEIGHT))?;
+        }
         for path in found {
-            match Layer::read(&path)? {
-                layer if layer.is_empty() => skip(&path, "it is empty"),
-                layer => files.push(File::new(layer, argument, true)),
+            let layer = Layer::read(&path)?;
+            add_weight(&mut weight, &layer).map_err(LayerError::Invalid)?;
+            if is_directory && layer.is_empty() {
+                skipped.push(skipping(&path, "it is empty"));
+            } else {
+                files.push(File::new(layer.not_empty()?, argument, is_directory));
             }
         }
     }
+    print_notices(skipped);
     Ok(files)
 }
 
-fn find(directory: &Path, depth: usize) -> Result<Vec<PathBuf>, ConfigInputError> {
+fn add_weight(total: &mut usize, layer: &Layer) -> Result<(), String> {
+    *total += layer.weight;
+    if *total <= MAX_WEIGHT {
+        return Ok(());
+    }
+    Err(format!(
+        "with {}, the documents take {} MiB of memory, at most {} are allowed; leave out their manifests, and \
+         upload those later",
+        layer.name,
+        total.div_ceil(1 << 20),
+        MAX_WEIGHT >> 20
+    ))
+}
+
+fn find(
+    directory: &Path,
+    depth: usize,
+    skipped: &mut Vec<String>,
+) -> Result<Vec<PathBuf>, ConfigInputError> {
     let (mut files, directories) = list(directory)?;
     for below in directories {
         match depth.checked_sub(1) {
-            Some(depth) => files.extend(find(&below, depth)?),
-            None => skip(&below, "it is nested too deeply"),
+            Some(depth) => files.extend(find(&below, depth, skipped)?),
+            None => skipped.push(skipping(&below, "it is nested too deeply")),
         }
     }
     Ok(files)
@@ -93,10 +125,11 @@ pub(super) fn machines(
     patches: &Patches,
     now: SystemTime,
 ) -> Result<Vec<Machine>, String> {
-    let (mut machines, mut mistakes) = (Vec::new(), Vec::new());
+    let (mut machines, mut mistakes, mut weight) = (Vec::new(), Vec::new(), 0);
     for file in files.iter().filter(|file| file.has_type || file.has_name) {
-        match machine(file, files, patches, now) {
+        match machine(file, files, patches, now, &mut weight) {
             Ok(machine) => machines.push(machine),
+            Err(why) if weight > MAX_WEIGHT => return Err(why),
             Err(why) if mistakes.contains(&why) => {}
             Err(why) => mistakes.push(why),
         }
@@ -104,7 +137,7 @@ pub(super) fn machines(
     if machines.is_empty() && mistakes.is_empty() {
         mistakes.push("no file has machine.type: controlplane or worker".to_owned());
     }
-    if mistakes.is_empty() { Ok(machines) } else { Err(mistakes.join("\n")) }
+    if mistakes.is_empty() { Ok(machines) } else { Err(short_lines(mistakes)) }
 }
 
 fn machine(
@@ -112,6 +145,7 @@ fn machine(
     files: &[File],
     patches: &Patches,
     now: SystemTime,
+    weight: &mut usize,
 ) -> Result<Machine, String> {
     let base = if file.has_type { file } else { base_of(file, files)? };
     // A common file of an earlier argument lies beneath the base.
@@ -123,6 +157,7 @@ fn machine(
         if base.role == Some(Role::Worker) { &patches.worker } else { &patches.control_plane };
     layers.extend(patches.all.iter().chain(of_role));
     layers.extend((!file.has_type).then_some(&file.layer));
+    layers.iter().try_for_each(|layer| add_weight(weight, layer))?;
     let mut machine = Machine::convert(&file.layer.name, &layers, now)?;
     let mut peers = files.iter().filter(|one| one.has_type && one.role == file.role);
     if file.is_base()

@@ -13,6 +13,9 @@ use crate::files::{self, FileError};
 /// Largest file, in bytes. A document of Talos may have manifests that exceed a configuration of Muster.
 const MAX_FILE: usize = 16 << 20;
 
+/// Most documents of a file. Talos has one for each link, route table and volume, and each is compared with the others.
+const MAX_DOCUMENTS: usize = 1024;
+
 /// Most operations of a JSON patch. Each copies the document.
 const MAX_OPERATIONS: usize = 256;
 
@@ -24,6 +27,8 @@ const MAX_GROWTH: usize = 100;
 pub(crate) struct Layer {
     pub(crate) name: String,
     documents: Vec<SourceNode>,
+    /// The bytes of memory that they take, roughly.
+    pub(crate) weight: usize,
 }
 
 /// Error of reading a file or patch.
@@ -60,7 +65,14 @@ impl Layer {
                 other.place
             )));
         }
-        Ok(Self { name: name.to_owned(), documents })
+        if documents.len() > MAX_DOCUMENTS {
+            return Err(LayerError::Invalid(format!(
+                "{name} has {} documents, at most {MAX_DOCUMENTS} are allowed",
+                documents.len()
+            )));
+        }
+        let weight = documents.iter().map(SourceNode::weight).sum();
+        Ok(Self { name: name.to_owned(), documents, weight })
     }
 
     /// Reads a file; `-` is the standard input.
