@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd as _;
 
 use muster_types::Subnet;
 use muster_types::error::chain;
@@ -11,12 +10,12 @@ use netlink_packet_route::link::{
     BridgeBooleanOptionFlags, BridgeBooleanOptions, InfoBridge, InfoBridgePort, InfoData, InfoKind,
     InfoPortData, InfoPortKind, LinkAttribute, LinkInfo,
 };
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tracing::{debug, info};
 
 use super::attachments::Attachment;
 use super::links::{Link, mac_address};
 use super::local::{BRIDGE_NAME, LocalNetwork};
+use super::probe_pod::within;
 
 /// Creates or repairs the bridge, with the gateway address of each of the node's `own` subnets. Returns its index.
 pub(super) fn ensure(
@@ -94,14 +93,7 @@ fn repair_port(port: &Link, pod: &Attachment, bridge: u32, mtu: u32) -> io::Resu
 
 /// A bridge silently drops a frame that is too large for a port, so all pods of a node need the same MTU.
 fn set_inner_mtu(pod: &Attachment, mtu: u32) -> io::Result<()> {
-    let namespace = File::open(&pod.namespace)?;
-    let set = || {
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+    within(&File::open(&pod.namespace)?, || {
         Link::find(&pod.interface)?.map_or(Ok(()), |link| link.keep_up(mtu))
-    };
-    // The thread ends in the pod's namespace.
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().spawn_scoped(scope, set)?;
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }

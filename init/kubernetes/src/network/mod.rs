@@ -9,6 +9,7 @@ pub(crate) mod kernel;
 mod links;
 mod local;
 mod nft;
+mod probe_pod;
 mod probes;
 mod proxy_rules;
 mod routes;
@@ -33,6 +34,7 @@ pub(crate) use self::firewall::{MEMBERS_TABLE, TUNNEL_TABLE};
 use self::links::Link;
 pub use self::local::{BRIDGE_NAME, LocalNetwork, TUNNEL_PORT};
 pub(crate) use self::nft::generation;
+pub(crate) use self::probe_pod::{PROBE_PORT, probe_address};
 use self::probes::PodPath;
 pub use self::probes::{BrokenPaths, NetworkPaths};
 pub use self::proxy_rules::{ProxyRules, ProxyWatchdog};
@@ -199,8 +201,11 @@ impl PodNetwork {
             let remedy = if local.routing().is_direct() { remedy } else { "" };
             unrouted.insert(peer.name.clone(), format!("{error}{remedy}"));
         }
+        let probe_pod = bridge.map(|bridge| {
+            probe_pod::ensure(local.name.as_str(), own, bridge, mtu).map_err(|why| why.to_string())
+        });
         let (local, own) = (local.clone(), own.clone());
-        let paths = NetworkPaths { local, own, mtu, peers, unrouted: unrouted.clone() };
+        let paths = NetworkPaths { local, own, mtu, probe_pod, peers, unrouted: unrouted.clone() };
         Ok(AppliedNetwork { paths, unrouted })
     }
 

@@ -1,5 +1,5 @@
-//! Real packets along the paths of pods, Services and DNS, for `health`. They go from and to addresses of nodes, so no
-//! policy of a pod applies to them.
+//! Real packets along the paths of pods, Services and DNS, for `health`. They leave from a namespace on the bridge, as a
+//! pod's do, and go to addresses of nodes. No policy applies to them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,12 +10,14 @@ use futures::future::{join_all, select_ok};
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use muster_types::Subnet;
+use muster_types::kubernetes::{API_SERVER_PORT, KUBELET_PORT};
 use rand::seq::IteratorRandom as _;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::echo::ping;
 use super::local::{LocalNetwork, TUNNEL_PORT};
+use super::probe_pod::{self, probe_address};
 
 /// Time limit for all probes. The node that asks waits for three seconds.
 const TIME_LIMIT: Duration = Duration::from_millis(1_800);
@@ -23,8 +25,6 @@ const TIME_LIMIT: Duration = Duration::from_millis(1_800);
 /// Number of attempts to reach a Service or DNS, and the time between their starts.
 const ATTEMPTS: u32 = 4;
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(350);
-
-const KUBELET_PORT: u16 = 10250;
 
 /// Most subnets of each family that one node probes. Each call chooses others.
 const MAX_PEERS: usize = 16;
@@ -46,6 +46,8 @@ pub struct NetworkPaths {
     pub(super) local: LocalNetwork,
     pub(super) own: Vec<Subnet>,
     pub(super) mtu: u32,
+    /// Whether the namespace of the probes is on the bridge, or why not. `None` without a bridge.
+    pub(super) probe_pod: Option<Result<(), String>>,
     pub(super) peers: Vec<PodPath>,
     /// The reason why there is no route, by the name of the other node.
     pub(super) unrouted: BTreeMap<String, String>,
@@ -64,14 +66,51 @@ impl NetworkPaths {
     /// Probes all paths at once. Takes less than two seconds.
     pub async fn probe(&self) -> BrokenPaths {
         let end = Instant::now() + TIME_LIMIT;
+        let from_pod = match &self.probe_pod {
+            None => {
+                let (services, dns) = tokio::join!(self.probe_services(end), self.probe_dns(end));
+                return BrokenPaths { services, dns, ..BrokenPaths::default() };
+            }
+            Some(state) => {
+                async {
+                    state.clone().map_err(io::Error::other)?;
+                    let (this, api) = (self.clone(), self.own_api().await);
+                    probe_pod::run(async move || Box::pin(this.probe_as_pod(api, end)).await).await
+                }
+            }
+        };
+        // The API server reaches webhooks from the node itself.
+        let (from_pod, from_node) = tokio::join!(from_pod, self.probe_services(end));
+        let from_pod = from_pod.unwrap_or_else(|error| BrokenPaths {
+            services: Some(format!("nothing, because it cannot attach a test pod: {error}")),
+            ..BrokenPaths::default()
+        });
+        BrokenPaths { services: from_node.or(from_pod.services), ..from_pod }
+    }
+
+    /// Returns the address of this node's API server, if one runs.
+    async fn own_api(&self) -> Option<SocketAddr> {
+        let address = SocketAddr::new(self.local.address, API_SERVER_PORT);
+        let connected = timeout(ATTEMPT_INTERVAL, TcpStream::connect(address)).await;
+        matches!(connected, Ok(Ok(_))).then_some(address)
+    }
+
+    /// `api`: this node's API server. A firewall can block it alone, and the Service then fails only at times.
+    async fn probe_as_pod(&self, api: Option<SocketAddr>, end: Instant) -> BrokenPaths {
         let pods = join_all(self.own.iter().map(|own| self.probe_pods(*own, end)));
-        let (pods, services, dns) =
-            tokio::join!(pods, self.probe_services(end), self.probe_dns(end));
+        let api = async {
+            let (address, error) = (api?, connects(api?, end).await.err()?);
+            Some(format!("its own API server at {address}: {error}"))
+        };
+        let (pods, services, api, dns) =
+            tokio::join!(pods, self.probe_services(end), api, self.probe_dns(end));
+        let hint =
+            "only from a pod; `musterd firewall` on the node prints the rules for its firewall";
+        let services = services.or(api).map(|problem| format!("{problem} ({hint})"));
         BrokenPaths { pods: pods.into_iter().rev().flatten().collect(), services, dns }
     }
 
-    /// Sends a small and a large packet from this node's gateway address to that of other nodes. Between the nodes
-    /// they look like those of pods.
+    /// Sends a small and a large packet to the gateway addresses of other nodes.
     async fn probe_pods(&self, own: Subnet, end: Instant) -> Vec<(String, String)> {
         let peers = self.peers.iter().filter(|peer| peer.pods.is_ipv6() == own.is_ipv6());
         let peers = peers.sample(&mut rand::rng(), MAX_PEERS);
@@ -81,10 +120,11 @@ impl NetworkPaths {
         let targets: Vec<_> = (peers.iter())
             .flat_map(|peer| [0, largest(peer)].map(|size| (peer.pods.host(1), size)))
             .collect();
+        let source = probe_address(own);
         // For machines that block ping.
-        let connections = peers.iter().map(|peer| reaches(own.host(1), peer.pods.host(1), end));
+        let connections = peers.iter().map(|peer| reaches(source, peer.pods.host(1), end));
         let (answered, connected) =
-            tokio::join!(ping(own.host(1), &targets, end), join_all(connections));
+            tokio::join!(ping(source, &targets, end), join_all(connections));
         let problem = |(at, peer): (usize, &PodPath)| {
             let to = peer.pods.host(1);
             let why = match answered.as_ref().map(|all| (all[2 * at], all[2 * at + 1])) {
@@ -104,7 +144,7 @@ impl NetworkPaths {
                     "no reply from {to} by a direct route; check the firewalls, or set \
                      cluster.network.routing to vxlan if the network drops addresses of pods"
                 ),
-                Err(error) => format!("cannot send from {}: {error}", own.host(1)),
+                Err(error) => format!("cannot send from {source}: {error}"),
             };
             Some((peer.node.clone(), why))
         };
@@ -115,8 +155,7 @@ impl NetworkPaths {
     async fn probe_services(&self, end: Instant) -> Option<String> {
         let cluster = &self.local.cluster;
         let address = cluster.has_proxy.then(|| SocketAddr::new(cluster.services.host(1), 443))?;
-        let error = any_attempt(end, || async move { TcpStream::connect(address).await.map(drop) });
-        let error = error.await.err()?;
+        let error = connects(address, end).await.err()?;
         Some(format!(
             "the Service kubernetes at {address}: {error}; check kube-proxy and the firewall"
         ))
@@ -125,7 +164,9 @@ impl NetworkPaths {
     async fn probe_dns(&self, end: Instant) -> Option<String> {
         let server = self.local.dns()?;
         let name = format!("kubernetes.default.svc.{}.", self.local.cluster.dns_domain);
-        let error = any_attempt(end, || look_up(server, &name)).await.err()?;
+        let own = self.own.iter().find(|pods| pods.is_ipv6() == server.is_ipv6());
+        let source = own.map_or(server, |pods| probe_address(*pods));
+        let error = any_attempt(end, || look_up(source, server, &name)).await.err()?;
         Some(format!("{name} at {server} port 53: {error}; check the firewall"))
     }
 }
@@ -138,6 +179,10 @@ async fn reaches(from: IpAddr, to: IpAddr, end: Instant) -> bool {
         socket.connect((to, KUBELET_PORT).into()).await
     };
     timeout_at(end - TIME_LIMIT * 2 / 3, connect).await.is_ok_and(|result| result.is_ok())
+}
+
+async fn connects(address: SocketAddr, end: Instant) -> io::Result<()> {
+    any_attempt(end, || async move { TcpStream::connect(address).await.map(drop) }).await
 }
 
 /// Starts attempts until one succeeds. Each may reach another endpoint.
@@ -156,11 +201,11 @@ async fn any_attempt<F: Future<Output = io::Result<()>>>(
     first.map_err(|_| io::Error::other("no answer"))?.map(drop)
 }
 
-async fn look_up(server: IpAddr, name: &str) -> io::Result<()> {
+async fn look_up(source: IpAddr, server: IpAddr, name: &str) -> io::Result<()> {
     let kind = if server.is_ipv6() { RecordType::AAAA } else { RecordType::A };
     let mut query = Message::query();
     query.add_query(Query::query(Name::from_ascii(name).map_err(io::Error::other)?, kind));
-    let socket = UdpSocket::bind((server, 0)).await?;
+    let socket = UdpSocket::bind((source, 0)).await?;
     socket.connect((server, 53)).await?;
     socket.send(&query.to_vec().map_err(io::Error::other)?).await?;
     let mut buffer = vec![0; 512];

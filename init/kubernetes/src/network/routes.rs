@@ -131,6 +131,17 @@ impl RouteTable {
     }
 }
 
+/// Makes the first address of a subnet an ordinary one. Only a kernel before 5.14 has this route. Blocks.
+pub(super) fn delete_broadcast(address: IpAddr, link: u32) {
+    const LOCAL_TABLE: u8 = 255;
+    let Some(to) = Subnet::containing(address, 32) else { return };
+    let mut route = message(to, NextHop { link: Some(link), ..NextHop::default() });
+    route.header.table = LOCAL_TABLE;
+    route.header.protocol = RouteProtocol::Kernel;
+    route.header.kind = RouteType::Broadcast;
+    change(RouteNetlinkMessage::DelRoute(route), 0).ok();
+}
+
 fn parse(route: &RouteMessage) -> Option<(Subnet, NextHop)> {
     let header = &route.header;
     if header.table != RouteHeader::RT_TABLE_MAIN || header.kind != RouteType::Unicast {

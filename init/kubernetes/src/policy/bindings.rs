@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::owners::PolicyInputs;
 use super::table::BINDINGS;
-use crate::network::BridgePort;
+use crate::network::{BridgePort, PROBE_PORT, probe_address};
 
 /// Returns the script that replaces the table.
 pub(super) fn script(inputs: &PolicyInputs) -> String {
@@ -17,6 +17,7 @@ pub(super) fn script(inputs: &PolicyInputs) -> String {
         }
     }
     let mut first = vec!["type filter hook prerouting priority -300; policy accept;".to_owned()];
+    first.push(format!("iifname \"{PROBE_PORT}\" accept"));
     let mut chains = Vec::new();
     for (name, (port, addresses)) in &ports {
         chains.push(chain(&format!("port-{name}"), &own_rules(port, addresses)));
@@ -26,9 +27,10 @@ pub(super) fn script(inputs: &PolicyInputs) -> String {
     // Any other port is of another bridge, or of a pod that has just started. It must not pass for a known one.
     let macs = set(ports.values().map(|(port, _)| mac(port)));
     first.extend(macs.map(|macs| format!("ether saddr {macs} drop")));
-    let gateways = inputs.subnets.get(&inputs.node).into_iter().flatten().map(|pods| pods.host(1));
+    let subnets = inputs.subnets.get(&inputs.node).into_iter().flatten();
+    let reserved = subnets.flat_map(|pods| [pods.host(1), probe_address(*pods)]);
     let taken: Vec<_> =
-        ports.values().flat_map(|(_, addresses)| addresses).copied().chain(gateways).collect();
+        ports.values().flat_map(|(_, addresses)| addresses).copied().chain(reserved).collect();
     if let Some(v4) = of_family(&taken, false) {
         first.extend([format!("ip saddr {v4} drop"), format!("arp saddr ip {v4} drop")]);
     }

@@ -9,6 +9,7 @@ use muster_types::text::sanitize;
 use super::objects::{Direction, NetworkPolicy, Peer, Pod, Port, Protocol, Rule};
 use super::owners::{Endpoint, PolicyInputs, endpoints};
 use super::ranges::{Addresses, Range, merged};
+use crate::network::probe_address;
 
 /// Namespace of the pod that the built-in DNS passes for.
 const DNS_NAMESPACE: &str = "kube-system";
@@ -83,8 +84,12 @@ pub(super) fn resolve(inputs: &PolicyInputs) -> (Ruleset, BTreeSet<String>) {
         resolved: BTreeMap::new(),
         problems: BTreeSet::new(),
     };
-    let (ingress, egress) =
+    let (ingress, mut egress) =
         (resolver.filter(Direction::Ingress), resolver.filter(Direction::Egress));
+    // The probes of `health`. The bindings keep pods from using their address.
+    for pods in inputs.subnets.get(&inputs.node).into_iter().flatten() {
+        egress.pods.entry(probe_address(*pods)).or_insert(None);
+    }
     let unreadable = inputs.policies.iter();
     let unreadable =
         unreadable.filter_map(|(key, policy)| Some(problem(key, policy.problem.as_ref()?)));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_types::kubernetes::{API_SERVER_PORT, KUBELET_PORT};
+
 use super::members::MARK;
 use crate::network::local::{BRIDGE_NAME, LocalNetwork, TUNNEL_PORT};
 
@@ -55,6 +57,18 @@ pub(super) fn accept_rules(local: &LocalNetwork, has_tunnel: bool) -> Vec<Accept
             format!("-s {pods} -d {pods} -p {icmp}"),
             format!("{ip} saddr {pods} {ip} daddr {pods} meta l4proto {icmp}"),
         );
+        // What a pod sends to another node arrives from this node's address. To this node it keeps its own.
+        let (from_pods, nft_from_pods) = (
+            format!("-s {pods} -i {BRIDGE_NAME}"),
+            format!("iifname {BRIDGE_NAME} {ip} saddr {pods}"),
+        );
+        for port in [API_SERVER_PORT, KUBELET_PORT] {
+            let iptables = format!("{from_pods} -p tcp -m tcp --dport {port}");
+            add("INPUT", iptables, format!("{nft_from_pods} tcp dport {port}"));
+        }
+        // A Service whose pods are on the host's network.
+        let iptables = format!("{from_pods} -m conntrack --ctstate DNAT");
+        add("INPUT", iptables, format!("{nft_from_pods} ct status dnat"));
         if is_ipv6 {
             // Pods find their gateway by neighbour discovery.
             let nftables = format!("iifname {BRIDGE_NAME} meta l4proto {icmp}");
