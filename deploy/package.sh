@@ -105,6 +105,7 @@ for format in ${formats//,/ }; do step "$format" "make_$format"; done
 cp "$root/usr/share/muster/sbom.cdx.json" "$made/muster-$version-linux-$architecture.cdx.json"
 cp "$key.pub" "$made/release.pub"
 
+chmod go+r "$made"/*
 mv -f -t "$out" -- "$made"/*
 cd "$out"
 rm -f SHA256SUMS SHA256SUMS.minisig

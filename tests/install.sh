@@ -5,6 +5,7 @@
 #
 #   formats    the other formats hold the same files, and checksums and signatures verify
 #   cluster    three control-plane nodes, a worker and bad input, in Docker containers with systemd
+#   hosts      hardened machines, with the .rpm and the tarball: mounts, links, proxy, firewalls, replacement, purge
 #   vm         one node on an emulated machine with cgroup v2: package upgrade, reboot, uninstall
 #
 # No machine has a route out.
@@ -16,16 +17,18 @@ cd "$(dirname "$0")/.."
 . tests/vm.sh
 # shellcheck source=tests/install/cluster.sh
 . tests/install/cluster.sh
+# shellcheck source=tests/install/hosts.sh
+. tests/install/hosts.sh
 export MUSTER_BIN=${MUSTER_BIN:-target/debug}
-(($#)) || set -- formats cluster vm
+(($#)) || set -- formats cluster hosts vm
 need_root
 [[ -e target/kubernetes/components.json ]] || deploy/kubernetes/prepare.sh
 
 work=$(mktemp -d)
 trap 'remove_containers; rm -rf "$work"' EXIT
 dist=$work/dist formats=deb,cli
-[[ " $* " != *' formats '* ]] || formats+=,rpm,tar,release
-deploy/package.sh --fast --formats "$formats" --components target/kubernetes --out "$dist" --key "$work/key"
+[[ " $* " != *' '@(formats|hosts)' '* ]] || formats+=,rpm,tar,release
+(umask 077 && deploy/package.sh --fast --formats "$formats" --components target/kubernetes --out "$dist" --key "$work/key")
 # The dependencies of the package, because no machine reaches a mirror.
 debian_base iptables nftables conntrack kmod procps
 
@@ -42,6 +45,7 @@ part_formats() {
   deploy/prerequisites.sh cpio man-db
   mkdir -p "$work"/{deb,rpm,tar/usr}
   (cd "$dist" && sha256sum --quiet --check SHA256SUMS && minisign -V -q -p release.pub -m SHA256SUMS)
+  [[ ! $(find "$dist" -type f ! -perm -444) ]]
   dpkg-deb -x "$dist"/*.deb "$work/deb"
   rpm2cpio "$dist"/*.rpm | cpio --quiet -idm -D "$work/rpm"
   tar -C "$work/tar/usr" -xf "$dist"/muster-*.tar.gz

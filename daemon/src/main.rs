@@ -1,6 +1,7 @@
 //! The `musterd` program: parses, checks, composes, runs, and maps each failure to an exit code.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::Write as _;
 use std::panic;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -117,6 +118,16 @@ fn run_command(command: &MusterdCommand, args: &Args, outputs: &Outputs) -> Exit
     let result = match command {
         MusterdCommand::Install(options) => install::install(args, options, &say),
         MusterdCommand::Uninstall { purge } => install::uninstall(args, *purge),
+        MusterdCommand::Firewall(options) => {
+            let printed = install::firewall(args, options).and_then(|commands| {
+                let written = writeln!(std::io::stdout(), "{commands}");
+                written.map_err(|error| FatalError::start("print the commands", error))
+            });
+            match printed {
+                Ok(()) => return ExitCode::SUCCESS,
+                Err(fatal) => Err(fatal),
+            }
+        }
         MusterdCommand::Man { directory } => clap_mangen::generate_to(Args::command(), directory)
             .map(|()| format!("wrote the man pages to {}", directory.display()))
             .map_err(|error| FatalError::start("write the man pages", error)),

@@ -78,8 +78,9 @@ END
 make_tar() {
   local level=-6
   [[ ! $fast ]] || level=-1
-  find "$root/usr" ! -type d -printf '%P\0' | LC_ALL=C sort -z |
-    tar --create --format=gnu --numeric-owner --owner=0 --group=0 -C "$root/usr" --null --files-from=- |
+  # tar creates an unlisted directory by the umask. Those at the top exist, and keep their owners and modes.
+  find "$root/usr" -mindepth 2 -printf '%P\0' | LC_ALL=C sort -z |
+    tar --create --no-recursion --format=gnu --numeric-owner --owner=0 --group=0 -C "$root/usr" --null --files-from=- |
     gzip -n "$level" >"$made/muster-$version-linux-$architecture.tar.gz"
 }
 

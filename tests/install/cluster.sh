@@ -46,12 +46,17 @@ refused() {
   diff <(echo "$before") <(fingerprint "$1")
 }
 
-part_cluster() {
-  local node before
+# Makes the image of the machines from `base`, and their network.
+create_lab() {
   command -v docker >/dev/null || deploy/prerequisites.sh docker.io
   docker import "$base" "$lab" >/dev/null
   # The host gets no address in it.
   docker network create --internal --subnet 10.0.0.0/24 -o com.docker.network.bridge.inhibit_ipv4=true "$lab" >/dev/null
+}
+
+part_cluster() {
+  local node before
+  create_lab
   machine operator 2 --volume "$(echo "$dist"/musterctl-*):/usr/local/bin/musterctl:ro" \
     --volume "$(echo "$dist"/kubectl-*):/usr/local/bin/kubectl:ro"
 
@@ -95,7 +100,7 @@ check_worker() {
   refused worker-1 78 'run it with sudo' 'setpriv --reuid 65534 musterd install --config - <worker.yaml'
   refused worker-1 78 'does not run systemd' "unshare -m sh -c 'mount -t tmpfs none /run; $install'"
   refused worker-1 78 'invalid configuration' 'head -n 3 worker.yaml | musterd install --config -'
-  refused worker-1 75 'No space left' "unshare -m sh -c 'mount -t tmpfs -o size=1m none /opt; $install'"
+  refused worker-1 75 '/opt has 1 MiB free' "unshare -m sh -c 'mount -t tmpfs -o size=1m none /opt; $install'"
   refused worker-1 75 'MiB free' "unshare -m sh -c 'mount -t tmpfs -o size=1m none /var/lib; $install'"
   on worker-1 'echo "# mine" >/etc/sysctl.d/50-muster.conf'
   refused worker-1 78 'did not write /etc/sysctl.d/50-muster.conf' "$install"

@@ -30,7 +30,9 @@ else
   echo "shutdown: $((stopped - $(<reboot-time))) s; until this script: $(($(date +%s) - $(<reboot-time))) s"
   # systemd waits 90 s for a process that is left.
   (($(date +%s) - $(<reboot-time) < 80))
-  [[ $(grep -oP 'Stopped .*\K(Muster|libcontainer|Local File Systems\.)' order | uniq | xargs) == 'Muster libcontainer Local File Systems.'* ]]
+  # musterd stops the containers before it ends, and systemd then stops the sandboxes.
+  [[ $(grep -oP 'Stopped .*\K(Muster|libcontainer|Local File Systems\.)' order | uniq | xargs) == \
+    ?(libcontainer\ )'Muster libcontainer Local File Systems.'* ]]
 
   # The node starts from its own binaries.
   /opt/muster-node/bin/musterd install --config node.yaml --wait 5m

@@ -43,9 +43,26 @@ impl PackageBinaries {
         Ok(())
     }
 
+    pub(super) fn musterd(&self) -> &Path {
+        &self.0[0].1
+    }
+
+    /// Returns the path below a prefix of the package's file at this path.
+    pub(super) fn name_of(&self, path: &Path) -> Option<&Path> {
+        self.0.iter().find(|(_, own)| own == path).map(|(name, _)| name.as_path())
+    }
+
     /// Returns true if the prefix has these files with the same content.
     pub(super) fn are_in(&self, prefix: &Path) -> bool {
         self.0.iter().all(|(name, path)| is_same(path, &prefix.join(name)).unwrap_or(false))
+    }
+
+    /// Returns the MiB that a copy to this prefix takes. A file that becomes a hard link takes none.
+    pub(super) fn size_at(&self, prefix: &Path) -> u64 {
+        let target = prefix.ancestors().find_map(|above| above.metadata().ok());
+        let files = self.0.iter().filter_map(|(_, path)| path.metadata().ok());
+        let copied = files.filter(|file| target.as_ref().is_none_or(|to| to.dev() != file.dev()));
+        copied.map(|file| file.len()).sum::<u64>().div_ceil(1 << 20)
     }
 
     /// Creates a prefix with these files, and syncs it.

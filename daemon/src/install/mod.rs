@@ -1,7 +1,10 @@
 //! `musterd install` and `musterd uninstall`: the node as a systemd service.
 
 mod binaries;
+mod downgrade;
+mod firewall;
 mod ownership;
+mod pod_data;
 mod progress;
 mod setup;
 mod staging;
@@ -10,5 +13,6 @@ mod systemd;
 mod teardown;
 mod units;
 
+pub use self::firewall::firewall;
 pub use self::setup::install;
 pub use self::teardown::uninstall;

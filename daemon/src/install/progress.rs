@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::systemd::ServiceState;
+use super::systemd::{SERVICE, ServiceState, systemctl};
 use crate::process::fatal::FatalError;
 use crate::process::service_status::ServiceStatus;
 
@@ -19,8 +19,13 @@ const MEMBER_TIMEOUT: Duration = Duration::from_mins(2);
 /// Time after which a service that does not run has failed. systemd starts it again after 2 s.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the last line for the operator. `wait` is the value of `--wait`.
-pub(super) fn follow(wait: Option<Duration>, say: &dyn Fn(&str)) -> Result<String, FatalError> {
+/// Returns the last line for the operator. `wait` is the value of `--wait`. `was_installed`: the service ran a
+/// member before, so it goes on trying after a failure.
+pub(super) fn follow(
+    wait: Option<Duration>,
+    was_installed: bool,
+    say: &dyn Fn(&str),
+) -> Result<String, FatalError> {
     let started = Instant::now();
     let (mut first_status, mut last, mut stopped) = (None, None, Duration::ZERO);
     loop {
@@ -30,9 +35,16 @@ pub(super) fn follow(wait: Option<Duration>, say: &dyn Fn(&str)) -> Result<Strin
             stopped += POLL_INTERVAL;
         }
         if stopped >= STOPPED_TIMEOUT {
-            return Err(FatalError::Missing(
-                "the service is installed, but musterd exits; `journalctl -u musterd` has the reason".to_owned(),
-            ));
+            let service = if was_installed {
+                "the service goes on trying"
+            } else {
+                systemctl(&["disable", "--now", SERVICE])?;
+                "the service is stopped and disabled"
+            };
+            return Err(FatalError::Missing(format!(
+                "musterd exits, and {service}\n`journalctl -u musterd` has the reason; correct it, then repeat \
+                 this command"
+            )));
         }
         // A slow machine may need long for the first status.
         first_status = first_status.or(status.is_some().then(Instant::now));

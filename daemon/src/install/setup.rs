@@ -9,6 +9,7 @@ use muster_types::Role;
 use muster_types::error::chain;
 
 use super::binaries::{NODE_PREFIX, PackageBinaries};
+use super::downgrade;
 use super::ownership::{self, STATE_DIR_FILE};
 use super::progress;
 use super::staging::StagedChanges;
@@ -20,7 +21,7 @@ use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
 use crate::startup::args::{Args, InstallOptions};
-use crate::startup::prepare::{self, CheckedStartup, ConfigFile, StartupBlocker};
+use crate::startup::prepare::{self, CheckedStartup, ConfigFile, Mount, StartupBlocker, real_path};
 
 /// Least room for the state of a new node, in MiB. etcd alone allocates 122 for its log.
 const MIN_FREE_MIB: u64 = 256;
@@ -54,11 +55,16 @@ pub fn install(
     let files = node_files(&node, &checked, node_file(&checked, &file, is_member))?;
     let source = source_with_secrets(&args.config, &checked, &file);
     let binaries = new_binaries(is_member && !options.replace_binaries, say)?;
+    check_prefix(binaries.as_ref())?;
+    if let Some(binaries) = binaries.as_ref().filter(|_| is_member) {
+        downgrade::check(binaries, &checked)?;
+    }
     checked.log_warnings();
     if args.check {
         return Ok("configuration and machine checks passed".to_owned());
     }
 
+    let was_installed = is_member && Path::new(SERVICE_FILE).exists();
     let config = checked.config();
     let sysctls = NodeSysctls::of_machine(config.network.port, config.kubernetes.is_some());
     let stage = || {
@@ -87,20 +93,25 @@ pub fn install(
 
     start(config, options, is_running, is_member, &lock, say)?;
     drop(lock);
-    let followed = progress::follow(options.wait, say);
+    let followed = progress::follow(options.wait, was_installed, say);
     if let Some(path) = &source {
-        // Until the join, a repetition of this command needs the file.
-        let has_joined = StateDir::membership_in(checked.state_dir()).exists();
-        let shown = path.display();
-        say(&if has_joined && scrub_copy(path).is_ok() {
-            format!("deleted the secrets that this worker does not need from {shown}")
-        } else {
-            format!(
-                "delete {shown} from this machine: it has secrets of the control plane, and the worker has its own copy"
-            )
-        });
+        say(&scrub_source(path, checked.state_dir()));
     }
     followed
+}
+
+/// Deletes the secrets from the file that a worker was installed with. Returns the line for the operator.
+fn scrub_source(path: &Path, state_dir: &Path) -> String {
+    // Until the join, a repetition of this command needs the file.
+    let has_joined = StateDir::membership_in(state_dir).exists();
+    let shown = path.display();
+    if has_joined && scrub_copy(path).is_ok() {
+        format!("deleted the secrets that this worker does not need from {shown}")
+    } else {
+        format!(
+            "delete {shown} from this machine: it has secrets of the control plane, and the worker has its own copy"
+        )
+    }
 }
 
 /// Enables the service, and starts it unless that would restart a member unasked.
@@ -164,7 +175,7 @@ fn node_files(
 ) -> Result<[(&'static str, Option<String>); 5], FatalError> {
     let (config, state_dir) = (checked.config(), checked.state_dir());
     let (audit_file, etcd) = (config.audit.file.as_deref(), config.etcd.binary.as_deref());
-    let units = UnitSettings { args, state_dir, audit_file, etcd };
+    let units = UnitSettings { args, state_dir, audit_file, etcd, resolve: real_path };
     let (kubernetes, pods) =
         config.kubernetes.is_some().then(|| units.kubernetes()).transpose()?.unzip();
     Ok([
@@ -199,9 +210,36 @@ fn new_binaries(
     Ok(Some(package))
 }
 
+/// Refuses a file system that cannot take or run the node's binaries. `new`: those that are to be copied.
+fn check_prefix(new: Option<&PackageBinaries>) -> Result<(), FatalError> {
+    let prefix = Path::new(NODE_PREFIX);
+    let Some(mount) = Mount::of(prefix) else { return Ok(()) };
+    let refuse = |fault: &str, remedy: &str| {
+        let point = mount.point.display();
+        format!(
+            "the node runs from {NODE_PREFIX}, and {point} {fault}; nothing was changed\n{remedy}, then repeat this command"
+        )
+    };
+    let remount = |option| {
+        format!("run `mount -o remount,{option} {}`, correct /etc/fstab", mount.point.display())
+    };
+    match new.map(|binaries| binaries.size_at(prefix)) {
+        _ if !mount.allows_programs => {
+            Err(FatalError::Machine(refuse("is mounted with noexec", &remount("exec"))))
+        }
+        Some(_) if mount.is_read_only => {
+            Err(FatalError::Machine(refuse("is mounted read-only", &remount("rw"))))
+        }
+        Some(needed) if needed > mount.free_mib => {
+            let fault = format!("has {} MiB free of the {needed} that it needs", mount.free_mib);
+            Err(FatalError::Missing(refuse(&fault, "make room")))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn check_room(state_dir: &Path) -> Result<(), FatalError> {
-    let disk = state_dir.ancestors().find_map(|path| rustix::fs::statvfs(path).ok());
-    match disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >> 20) {
+    match Mount::of(state_dir).map(|mount| mount.free_mib) {
         Some(free) if free < MIN_FREE_MIB => Err(FatalError::StateUnavailable {
             path: state_dir.to_owned(),
             problem: format!(

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::binaries::NODE_PREFIX;
 use super::ownership::{self, GENERATED_FILES, STATE_DIR_FILE};
+use super::pod_data;
 use super::staging::{at, ignore_missing};
 use super::systemd::{InstallLock, SERVICE, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
@@ -18,6 +19,7 @@ use crate::machine::state_dir::StateDir;
 use crate::membership::node_reset;
 use crate::process::fatal::FatalError;
 use crate::startup::args::Args;
+use crate::startup::prepare;
 
 /// kubelet's parent of all containers.
 const PODS_SLICE: &str = "kubepods.slice";
@@ -69,21 +71,7 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
     let mut lines =
         vec![if is_installed { "uninstalled" } else { "no service is installed" }.to_owned()];
     if purge {
-        if let Some(path) = &state_dir {
-            StateDir::check_not_in_use(path)?;
-            remember_token(path).map_err(|error| failed(&error))?;
-            node_reset::erase(path).map_err(|error| failed(&error))?;
-            // A mount point or a link stays.
-            fs::remove_dir(path).ok();
-            lines.push(format!(
-                "deleted the data in {}; if the cluster still lists this node, run `musterctl node remove`",
-                path.display()
-            ));
-        }
-        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE, SOURCE_FILE])
-            .map_err(|error| failed(&error))?;
-        // The administrator's hooks stay.
-        fs::remove_dir(parent(Path::new(DEFAULT_CONFIG))).ok();
+        lines.extend(delete_data(args, state_dir.as_deref())?);
     } else if let Some(path) = &state_dir {
         lines.push(format!(
             "kept {DEFAULT_CONFIG} and {}, with the node's keys: `musterd install` continues with them, and \
@@ -95,6 +83,37 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
         has_pods.then(|| "reboot to clear the pods' mounts, links and firewall rules".to_owned()),
     );
     Ok(lines.join("\n"))
+}
+
+/// Deletes all files of a node that has stopped. Returns a line for the operator.
+fn delete_data(args: &Args, state_dir: Option<&Path>) -> Result<Option<String>, FatalError> {
+    state_dir.map_or(Ok(()), StateDir::check_not_in_use)?;
+    let delete = || {
+        if let Some(path) = prepare::audit_file(args, state_dir) {
+            pod_data::delete_audit_file(&path)?;
+        }
+        if let Some(path) = state_dir {
+            remember_token(path)?;
+            // Otherwise the files of pods are those of another installation of Kubernetes.
+            if StateDir::kubernetes_in(path).exists() {
+                pod_data::unmount_all();
+                pod_data::delete()?;
+            }
+            node_reset::erase(path)?;
+            // A mount point or a link stays.
+            fs::remove_dir(path).ok();
+        }
+        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE, SOURCE_FILE])
+    };
+    delete().map_err(|error| failed(&error))?;
+    // The administrator's hooks stay.
+    fs::remove_dir(parent(Path::new(DEFAULT_CONFIG))).ok();
+    Ok(state_dir.map(|path| {
+        format!(
+            "deleted the data in {}; if the cluster still lists this node, run `musterctl node remove`",
+            path.display()
+        )
+    }))
 }
 
 /// Keeps a member from founding a second cluster when it is installed with the same file again.

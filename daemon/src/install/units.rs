@@ -1,12 +1,13 @@
 //! The unit files of a node, from the templates in `deploy`. Pure.
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use muster_config::DEFAULT_STATE_DIR;
 
 use super::binaries::NODE_PREFIX;
 use crate::machine::node_paths::DEFAULT_CONFIG;
+use crate::machine::state_dir::OWN_DISKS;
 use crate::process::fatal::FatalError;
 use crate::startup::args::{Args, LogFormat};
 
@@ -22,6 +23,9 @@ const SERVICE: &str = include_str!("../../../deploy/musterd.service");
 const KUBERNETES: &str = include_str!("../../../deploy/kubernetes/musterd.conf");
 const PODS: &str = include_str!("../../../deploy/kubernetes/pods.conf");
 
+/// The directory that the service's `LogsDirectory` names.
+const LOG_DIR: &str = "/var/log/muster";
+
 /// What the units depend on.
 pub(super) struct UnitSettings<'a> {
     /// The options that the service gets.
@@ -29,13 +33,17 @@ pub(super) struct UnitSettings<'a> {
     pub(super) state_dir: &'a Path,
     pub(super) audit_file: Option<&'a Path>,
     pub(super) etcd: Option<&'a Path>,
+    /// Follows links. systemd does not: it fails at a directory of the service that is one, and waits for no mount
+    /// behind it.
+    pub(super) resolve: fn(&Path) -> PathBuf,
 }
 
 impl UnitSettings<'_> {
     pub(super) fn service(&self) -> Result<String, FatalError> {
-        let state_dir = quote(self.state_dir)?;
+        let is_link = |path: &str| (self.resolve)(Path::new(path)) != Path::new(path);
+        let state_dir = self.state_paths()?;
         let mut writable = format!("{state_dir} /etc");
-        if let Some(directory) = self.audit_file.and_then(Path::parent) {
+        if let Some(directory) = self.audit_file.and_then(Path::parent).map(self.resolve) {
             // With "-" the service starts while it is missing, and the node reports that.
             let mut optional = OsStr::new("-").to_owned();
             optional.push(directory);
@@ -46,8 +54,11 @@ impl UnitSettings<'_> {
             ("ExecStart", self.command()?),
             ("ReadWritePaths", writable),
         ];
-        if self.state_dir != Path::new(DEFAULT_STATE_DIR) {
+        if self.state_dir != Path::new(DEFAULT_STATE_DIR) || is_link(DEFAULT_STATE_DIR) {
             values.push(("StateDirectory", String::new()));
+        }
+        if is_link(LOG_DIR) {
+            values.push(("LogsDirectory", String::new()));
         }
         if self.uses(&["/home", "/root", "/run/user"]) {
             values.push(("ProtectHome", "read-only".to_owned()));
@@ -60,15 +71,31 @@ impl UnitSettings<'_> {
 
     /// Returns the drop-ins for the service and for containers.
     pub(super) fn kubernetes(&self) -> Result<(String, String), FatalError> {
-        let mounts = format!("{} /var/lib/kubelet", quote(self.state_dir)?);
+        let mounts = format!("{} /var/lib/kubelet", self.state_paths()?);
         Ok((fill(KUBERNETES, &[]), fill(PODS, &[("RequiresMountsFor", mounts)])))
+    }
+
+    /// Returns the state directory, and the places outside of it to which its links lead.
+    fn state_dirs(&self) -> Vec<PathBuf> {
+        let real = (self.resolve)(self.state_dir);
+        let linked = OWN_DISKS.into_iter().map(|name| (self.resolve)(&real.join(name)));
+        let linked = linked.filter(|path| !path.starts_with(&real));
+        [real.clone()].into_iter().chain(linked).collect()
+    }
+
+    fn state_paths(&self) -> Result<String, FatalError> {
+        Ok(self.state_dirs().iter().map(quote).collect::<Result<Vec<_>, _>>()?.join(" "))
     }
 
     /// Returns true if the node needs a path below one of these directories.
     fn uses(&self, directories: &[&str]) -> bool {
-        let paths =
+        let named =
             [Some(self.state_dir), self.audit_file, self.etcd, self.args.restore_etcd.as_deref()];
-        paths.into_iter().flatten().any(|path| directories.iter().any(|one| path.starts_with(one)))
+        let paths =
+            named.into_iter().flatten().flat_map(|path| [path.into(), (self.resolve)(path)]);
+        paths
+            .chain(self.state_dirs())
+            .any(|path| directories.iter().any(|one| path.starts_with(one)))
     }
 
     fn command(&self) -> Result<String, FatalError> {
@@ -125,8 +152,33 @@ mod tests {
     fn service(state_dir: &str) -> Result<String, FatalError> {
         let args = Args::parse_from(["musterd", "--name", "cp-1"]);
         let audit_file = Some(Path::new("/srv/audit/log"));
-        UnitSettings { args: &args, state_dir: Path::new(state_dir), audit_file, etcd: None }
-            .service()
+        let resolve = |path: &Path| match path.to_str() {
+            Some("/var/lib/muster") => "/big/muster".into(),
+            Some("/big/muster/etcd") => "/home/fast".into(),
+            _ => path.to_owned(),
+        };
+        UnitSettings {
+            args: &args,
+            state_dir: Path::new(state_dir),
+            audit_file,
+            etcd: None,
+            resolve,
+        }
+        .service()
+    }
+
+    #[test]
+    fn a_unit_names_the_targets_of_links() {
+        let unit = service("/var/lib/muster").unwrap();
+        for line in [
+            r#"RequiresMountsFor="/big/muster" "/home/fast""#,
+            r#"ReadWritePaths="/big/muster" "/home/fast" /etc "-/srv/audit""#,
+            "StateDirectory=",
+            "LogsDirectory=muster",
+            "ProtectHome=read-only",
+        ] {
+            assert!(unit.lines().any(|one| one == line), "{line}\n{unit}");
+        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ const JOIN_ONLY: &str = "join-only";
 /// Id of the token of a member that `musterd uninstall --purge` has erased. It is no secret.
 pub(crate) const PURGED_TOKEN_FILE: &str = "/var/lib/misc/muster-former-token";
 
-const KUBELET_DIR: &str = "/var/lib/kubelet";
+pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// Levels of directories that are deleted. A pod can make any number, and each needs stack and descriptors.
 const MAX_DEPTH: u32 = 256;
@@ -191,7 +191,7 @@ pub(crate) fn erase(state_dir: &Path) -> io::Result<()> {
 }
 
 /// Deletes the content of a directory, except for the entries `kept`.
-fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
+pub(crate) fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
     let directory = match fs::File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand, ValueEnum};
 use muster_state::feature_level::SUPPORTED;
-use muster_types::NodeName;
+use muster_types::{NodeName, Subnet};
 
 use crate::pki::operator_reset::Reset;
 use crate::process::version::VERSION;
@@ -68,10 +68,11 @@ pub enum MusterdCommand {
     Install(InstallOptions),
     /// Stop the node and its pods, and remove the service. The data stays
     Uninstall {
-        /// Also delete node.yaml and the state directory, with the node's keys and etcd's data
+        /// Also delete node.yaml, the state directory with the node's keys and etcd's data, the files of pods, and the audit logs
         #[arg(long)]
         purge: bool,
     },
+    Firewall(FirewallOptions),
     /// Write the man pages into a directory, for packages
     #[command(hide = true)]
     Man {
@@ -114,6 +115,25 @@ pub struct InstallOptions {
     /// Passed on to the service: the etcd snapshot to bootstrap from
     #[arg(long, value_name = "FILE", value_parser = absolute_path())]
     pub restore_etcd: Option<PathBuf>,
+}
+
+/// Print the commands that open this machine's firewall for the node. Nothing is changed
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    musterd firewall ufw --config node.yaml | sh\n  \
+    musterd firewall firewalld --nodes 10.0.0.0/16")]
+pub struct FirewallOptions {
+    #[arg(value_enum, value_name = "FIREWALL")]
+    pub kind: FirewallKind,
+    /// The networks of all nodes, separated by commas [default: the network of this machine's address]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub nodes: Vec<Subnet>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum FirewallKind {
+    Ufw,
+    Firewalld,
 }
 
 #[derive(Debug, Clone, Subcommand)]

@@ -185,6 +185,17 @@ impl KubernetesHost {
         format!("{}:{}:{SYSTEM_PATH}", self.release_runtime.display(), self.binaries.display())
     }
 
+    /// Returns the path of a program on a node that runs no release.
+    pub fn installed_program(&self, name: &str) -> PathBuf {
+        self.with_release(None).program(name)
+    }
+
+    /// Returns this machine with the programs in the directory of a release, or with the installed ones alone.
+    pub(crate) fn with_release(&self, release: Option<PathBuf>) -> Self {
+        let release = release.unwrap_or_else(|| self.binaries.clone());
+        Self { release_runtime: release.clone(), release, ..self.clone() }
+    }
+
     /// Returns the path of a program. That of a missing one is in the directory of Kubernetes.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
         let own = [self.release.as_path(), &self.release_runtime, &self.binaries];

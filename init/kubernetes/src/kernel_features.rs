@@ -20,10 +20,14 @@ pub(crate) async fn kernel_problems(
     // `br_netfilter` depends on `bridge`, so this covers both.
     let filters_bridges = root.join(BRIDGE.trim_start_matches('/')).exists();
     for module in unloaded_modules(host, network, &read("proc/filesystems"), filters_bridges) {
-        if let Err(error) = program::run(&host.program("modprobe"), &["--dry-run", module]).await {
-            found.push(format!(
+        match program::run(&host.program("modprobe"), &["--dry-run", "--verbose", module]).await {
+            Ok(steps) if is_disabled(&steps) => found.push(format!(
+                "the kernel's module {module} is disabled: remove its `install` line from /etc/modprobe.d"
+            )),
+            Ok(_) => {}
+            Err(error) => found.push(format!(
                 "the kernel lacks {module} ({error}): install its modules, and kmod"
-            ));
+            )),
         }
     }
     if network.has_bridge && !root.join("sys/module/veth").exists() {
@@ -39,6 +43,12 @@ pub(crate) async fn kernel_problems(
         found.push("the kernel lacks seccomp: boot one with CONFIG_SECCOMP_FILTER".to_owned());
     }
     found
+}
+
+/// Returns true if `modprobe` would run a program that does nothing, which is how hardening guides forbid a module.
+fn is_disabled(steps: &str) -> bool {
+    let mut programs = steps.lines().filter_map(|step| step.strip_prefix("install "));
+    programs.any(|program| matches!(program.trim().rsplit('/').next(), Some("true" | "false")))
 }
 
 /// Returns the modules that this node needs and has not loaded. `filesystems`: the text of `/proc/filesystems`.
@@ -68,6 +78,14 @@ mod tests {
         let host = host.with_cri_socket(Some("/run/crio/crio.sock".into()));
         let network = ClusterNetwork { has_bridge: false, ..network };
         assert_eq!(unloaded_modules(&host, &network, without, false).len(), 0);
+    }
+
+    #[test]
+    fn a_module_that_a_hardening_guide_has_disabled_is_no_available_one() {
+        assert!(is_disabled("install /bin/false \n"));
+        assert!(is_disabled("insmod /lib/modules/6.1/llc.ko \ninstall /usr/bin/true \n"));
+        assert!(!is_disabled("insmod /lib/modules/6.1/overlay.ko \n"));
+        assert!(!is_disabled("install /sbin/modprobe --ignore-install overlay \n"));
     }
 
     /// Returns the names of the missing features on a machine with these files and this `modprobe`.

@@ -30,7 +30,8 @@ const VERSION_LIFETIME: Duration = Duration::from_secs(30);
 /// Variables of `musterd` that containerd gets, for its downloads.
 pub(crate) fn proxy_variables() -> impl Iterator<Item = (OsString, OsString)> {
     let names = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter();
-    names.filter_map(|name| Some((name.into(), std::env::var_os(name)?)))
+    let names = names.flat_map(|name| [name.to_owned(), name.to_lowercase()]);
+    names.filter_map(|name| std::env::var_os(&name).map(|value| (name.into(), value)))
 }
 
 /// Returns a command without input and without the environment of `musterd`. Dropping its process kills it.

@@ -17,6 +17,13 @@ pub struct ProgramVersion {
     pub patch: u32,
 }
 
+impl ProgramVersion {
+    /// Returns the first version in the output of `--version`.
+    pub fn find(printed: &str) -> Option<Self> {
+        printed.split_whitespace().find_map(|word| word.trim_start_matches('v').parse().ok())
+    }
+}
+
 impl fmt::Display for ProgramVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.major, self.minor, self.patch)

@@ -32,6 +32,7 @@ pub use wait::{StartupBlocker, wait};
 
 pub(crate) use self::config_file::ConfigFile;
 use self::config_file::Configured;
+pub(crate) use self::mounts::{Mount, mount_points, real_path};
 use self::name::{NameChoice, NameSources};
 use crate::disruption::upgrade::etcd_of_releases;
 use crate::etcd::restore::{self, EtcdRestoreSource};
@@ -121,6 +122,18 @@ pub fn state_dir(args: &Args) -> Result<PathBuf, FatalError> {
     let file = ConfigFile::read(&args.config)?;
     let given = args.name.clone().or(file.hostname()?);
     file.state_dir(&NameSources { given, host: facts::hostname() })
+}
+
+/// Returns `machine.audit.file` of the node that is installed, if its configuration can be read.
+pub(crate) fn audit_file(args: &Args, state_dir: Option<&Path>) -> Option<PathBuf> {
+    let file = ConfigFile::read(&args.config).ok()?;
+    let registered = state_dir.and_then(|directory| {
+        let (me, _) = identity::load(directory, true).ok()??;
+        load_membership(directory).ok()??.name_of(&me.node_id())
+    });
+    let given = registered.or(file.hostname().ok()?);
+    let name = NameSources { given, host: facts::hostname() }.provisional()?;
+    file.effective(&name).ok()?.config.audit.file
 }
 
 /// Checks everything and changes nothing. Waits for nothing: see the module `wait`. With `--check`, leaves the ports
@@ -242,6 +255,19 @@ fn check_writable(path: &Path) -> Result<(), FatalError> {
     })
 }
 
+/// Upgrades run from the state directory, and so do the files of containers. Muster OS has its own mounts.
+fn noexec_problem(state_dir: &Path) -> Option<FatalError> {
+    let mount = Mount::of(state_dir).filter(|mount| !mount.allows_programs)?;
+    (!muster_os::paths::is_muster_os()).then(|| FatalError::StateDir {
+        path: state_dir.to_owned(),
+        problem: format!(
+            "{} is mounted with noexec, so no upgrade and no container could run from it; mount the state \
+             directory without noexec, or set machine.stateDir",
+            mount.point.display()
+        ),
+    })
+}
+
 fn check_authorities(config: &NodeConfig) -> Result<(), StartupBlocker> {
     imported_authorities::check(config, clock::now_millis()).map_err(|(section, error)| {
         let (why, remedy) =
@@ -312,6 +338,11 @@ impl CheckedStartup {
         &self.state_dir
     }
 
+    /// Returns the address of this machine that the node uses first.
+    pub(crate) fn address(&self) -> std::net::IpAddr {
+        self.addresses.first.local
+    }
+
     /// Returns the id of the configuration's token.
     pub(crate) fn token_id(&self) -> &muster_pki::token::TokenId {
         &self.token.id
@@ -379,6 +410,7 @@ impl CheckedStartup {
             self.log_swap();
         }
         problems.extend(check_writable(&self.state_dir).err());
+        problems.extend(noexec_problem(&self.state_dir));
         if problems.len() > 1 {
             let lines: Vec<_> = problems.iter().map(FatalError::operator_message).collect();
             return Err(FatalError::Machine(lines.join("\n")));

@@ -1,18 +1,54 @@
-//! Finds a file system of the state directory that is not mounted yet. Without it, a member would look
-//! like a new machine. Mounts nothing.
+//! The file systems below a node's directories. Mounts nothing.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
 /// Links that are followed in one path, as by the kernel.
 const MAX_LINKS: u8 = 40;
 
-/// Returns a mount point of /etc/fstab that the state needs and that is not mounted.
+/// The file system on which a path is, or would be created.
+pub(crate) struct Mount {
+    pub(crate) point: PathBuf,
+    pub(crate) allows_programs: bool,
+    pub(crate) is_read_only: bool,
+    pub(crate) free_mib: u64,
+}
+
+impl Mount {
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let path = real_path(path);
+        let found = path.ancestors().find_map(|above| statvfs(above).ok())?;
+        let points = mount_points();
+        let point = path.ancestors().find(|above| points.iter().any(|point| point == above));
+        Some(Self {
+            point: point.unwrap_or(Path::new("/")).to_owned(),
+            allows_programs: !found.f_flag.contains(StatVfsMountFlags::NOEXEC),
+            is_read_only: found.f_flag.contains(StatVfsMountFlags::RDONLY),
+            free_mib: found.f_bavail.saturating_mul(found.f_frsize) >> 20,
+        })
+    }
+}
+
+/// Returns the mount points, the oldest first.
+pub(crate) fn mount_points() -> Vec<PathBuf> {
+    let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
+    String::from_utf8_lossy(&mounts).lines().filter_map(mount_point).collect()
+}
+
+/// Returns the path without links. Neither it nor the target of a link has to exist.
+pub(crate) fn real_path(path: &Path) -> PathBuf {
+    follow_links(path, MAX_LINKS)
+}
+
+/// Returns a mount point of /etc/fstab that the state needs and that is not mounted. Without it, a member would look
+/// like a new machine.
 pub(super) fn missing(state_dir: &Path) -> Option<PathBuf> {
     let read =
         |path: &str| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let (fstab, mounts) = (read("/etc/fstab")?, read("/proc/self/mounts")?);
-    first_missing(state_dir, &fstab, &mounts, |path| follow_links(path, MAX_LINKS))
+    first_missing(state_dir, &fstab, &mounts, real_path)
 }
 
 fn first_missing(
@@ -42,7 +78,6 @@ fn mount_point(line: &str) -> Option<PathBuf> {
     (!source.starts_with('#') && point.starts_with('/') && !is_manual).then(|| PathBuf::from(point))
 }
 
-/// Returns the path without links. Neither it nor the target of a link has to exist.
 fn follow_links(path: &Path, limit: u8) -> PathBuf {
     let mut resolved = PathBuf::new();
     for part in path.components() {
