@@ -47,7 +47,9 @@ pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Re
         let (programs, stage, slot) = spawn_blocking(read).await?;
         let mut programs = programs.map_err(io::Error::other)?;
         release::select(programs.as_ref().map(|(directory, _)| directory.as_path())).await?;
-        if matches!(programs, Some((_, false))) && units::is_installed_up_to_date(host).await {
+        if let Some((directory, false)) = &programs
+            && units::is_installed_up_to_date(host, directory.clone()).await
+        {
             programs = None;
             release::select(None).await?;
         }
@@ -185,6 +187,17 @@ pub async fn version_after_rollback(
     left: impl Into<LeftReleases>,
 ) -> Option<io::Result<ProgramVersion>> {
     version_in(paths, PreviousPrograms::read(paths, left.into()).await.ok()??.directory).await
+}
+
+/// Returns the version of containerd after a rollback of this release.
+pub(super) async fn runtime_after_rollback(
+    paths: &NodePaths,
+    left: LeftReleases,
+) -> Option<ProgramVersion> {
+    let directory = StateDir::kubernetes_in(&paths.state_dir);
+    let host = KubernetesHost::inspect(paths.kubernetes.as_ref()?, &directory);
+    let previous = PreviousPrograms::read(paths, left).await.ok()??;
+    units::runtime_version_in(&host, previous.directory).await
 }
 
 /// Returns the version of the programs in a directory, or of the installed ones. `None` without Kubernetes.

@@ -64,9 +64,44 @@ pub(crate) fn complete_plan(
     }
     plan.stage = has_stages.then_some(UpgradeStage::ApiServers);
     if !upgrade.skips_drain {
-        warnings.extend(add_drains(state, plan, &nodes_to_drain(nodes, target)));
+        let names = nodes_to_drain(nodes, target);
+        warnings.extend(add_drains(state, plan, &names, "another minor version of kubelet"));
     }
     Ok(warnings)
+}
+
+/// Drains the nodes that go back to an older major version of containerd, which cannot take over the containers of a
+/// newer one. `target`: the containerd of an upgrade. Returns a warning if there are any.
+pub(crate) fn drain_for_runtime(
+    (state, plan): (&ClusterState, &mut StartRollout),
+    (nodes, target): (&[wire::KubernetesNode], Option<ProgramVersion>),
+    skips_drain: bool,
+) -> Option<String> {
+    let mut names = losing_containers(nodes, target);
+    names.retain(|name| plan.nodes.iter().any(|node| state.name_or_id(node) == *name));
+    let cause = "an older major version of containerd";
+    // In stages, a node is drained for its kubelet, and containerd changes at another time.
+    if skips_drain || nodes.len() < 2 || plan.stage.is_some() {
+        let nodes = counted(names.len(), "node");
+        return (!names.is_empty()).then(|| format!("{cause} restarts the containers of {nodes}"));
+    }
+    add_drains(state, plan, &names, cause)
+}
+
+fn losing_containers(
+    nodes: &[wire::KubernetesNode],
+    target: Option<ProgramVersion>,
+) -> BTreeSet<&str> {
+    let goes_back = |node: &wire::KubernetesNode| {
+        let unit = node.units.iter().find(|unit| unit.name == CONTAINERD)?;
+        let next = target.or_else(|| node.rollback_runtime.parse().ok())?;
+        Some(next.major < unit.version.parse::<ProgramVersion>().ok()?.major)
+    };
+    nodes
+        .iter()
+        .filter(|node| goes_back(node) == Some(true))
+        .map(|node| node.name.as_str())
+        .collect()
 }
 
 /// Returns a warning for each version of containerd and etcd that is too old for the target, unless the release
@@ -143,6 +178,7 @@ fn add_drains(
     state: &ClusterState,
     plan: &mut StartRollout,
     names: &BTreeSet<&str>,
+    cause: &str,
 ) -> Option<String> {
     let is_named = |node| names.contains(state.name_or_id(node).as_str());
     let drains: Vec<_> = plan.nodes.iter().map(is_named).collect();
@@ -152,14 +188,13 @@ fn add_drains(
     };
     if state.feature_level() < UPGRADE_DRAINS {
         return Some(format!(
-            "the new kubelet may restart the containers of {nodes}: a drain needs feature level {UPGRADE_DRAINS}; \
+            "{cause} may restart the containers of {nodes}: a drain needs feature level {UPGRADE_DRAINS}; \
              `musterctl upgrade finish` raises it"
         ));
     }
-    plan.drains = drains;
-    Some(format!(
-        "{nodes} will be drained for another minor version of kubelet; --no-drain keeps the pods"
-    ))
+    let earlier = plan.drains.iter().chain(std::iter::repeat(&false));
+    plan.drains = drains.iter().zip(earlier).map(|(now, before)| *now || *before).collect();
+    Some(format!("{nodes} will be drained for {cause}; --no-drain keeps the pods"))
 }
 
 /// Returns true if a version of the node is unknown.
@@ -306,6 +341,17 @@ mod tests {
         assert_eq!(nodes_to_drain(&nodes, target), ["older", "newer", "silent"].into());
         assert_eq!(nodes_to_drain(&nodes[..1], target), [].into());
         assert_eq!(nodes_to_drain(&nodes[2..], target), [].into(), "a patch release");
+    }
+
+    #[test]
+    fn only_an_older_major_version_of_containerd_ends_containers() {
+        let mut nodes = [("new", "2.1.9"), ("old", "1.7.0"), ("silent", "")]
+            .map(|(name, version)| node(name, CONTAINERD, version, ""));
+        assert_eq!(losing_containers(&nodes, "1.6.20".parse().ok()), ["new"].into());
+        assert_eq!(losing_containers(&nodes, "2.0.0".parse().ok()), [].into());
+        assert_eq!(losing_containers(&nodes, None), [].into());
+        nodes[0].rollback_runtime = "1.6.20".to_owned();
+        assert_eq!(losing_containers(&nodes, None), ["new"].into());
     }
 
     #[test]

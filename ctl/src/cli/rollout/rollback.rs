@@ -29,6 +29,9 @@ pub(crate) struct Rollback {
     /// Release to leave; needed to go further back after a rollback [default: that of the last upgrade]
     #[arg(long, value_name = "VERSION")]
     from: Option<String>,
+    /// Keep the pods on a node that returns to an older major version of containerd, which restarts their containers
+    #[arg(long)]
+    no_drain: bool,
     #[command(flatten)]
     start: Start,
 }
@@ -39,7 +42,8 @@ impl Rollback {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let kind = |version| Kind::Rollback(disruption::Rollback { version });
+        let kind =
+            |version| Kind::Rollback(disruption::Rollback { version, skips_drain: self.no_drain });
         let open = list_rollouts(api)
             .await?
             .rollouts

@@ -46,12 +46,16 @@ impl NodeCalls {
         request: wire::KubernetesStatusRequest,
     ) -> Result<wire::KubernetesNode, Status> {
         let upgrade_warnings = self.upgrade_warnings(request.next_minor).await;
-        let after_rollback = match Digest::from_slice(&request.rollback_of) {
+        let (after_rollback, runtime) = match Digest::from_slice(&request.rollback_of) {
             Some(release) => {
-                let left = LeftReleases::new(release, &request.also_leaves);
-                Box::pin(self.participant.executor.upgrades.kubernetes_after_rollback(left)).await
+                let left = || LeftReleases::new(release, &request.also_leaves);
+                let upgrades = &self.participant.executor.upgrades;
+                tokio::join!(
+                    Box::pin(upgrades.kubernetes_after_rollback(left())),
+                    Box::pin(upgrades.runtime_after_rollback(left()))
+                )
             }
-            None => None,
+            None => (None, None),
         };
         let (rollback_target, rollback_version) = match after_rollback {
             None => (RollbackTarget::Unchanged, String::new()),
@@ -80,6 +84,7 @@ impl NodeCalls {
                 floating_addresses: node.kubernetes.held_addresses(),
                 upgrade_warnings,
                 rollback_version,
+                rollback_runtime: runtime.map(String::from).unwrap_or_default(),
                 rollback_target: rollback_target.into(),
                 ..wire::KubernetesNode::default()
             }

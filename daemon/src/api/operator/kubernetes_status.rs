@@ -104,6 +104,7 @@ fn node_message(
         waiting_for,
         upgrade_warnings,
         rollback_version,
+        rollback_runtime,
         rollback_target,
         floating_addresses,
         ..
@@ -123,6 +124,7 @@ fn node_message(
         waiting_for: sanitize(&waiting_for),
         units: units.collect(),
         object: None,
+        rollback_runtime: sanitize_within(&rollback_runtime, MAX_VERSION),
         rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
         rollback_target,
         floating_addresses: floating_addresses

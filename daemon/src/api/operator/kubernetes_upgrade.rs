@@ -8,13 +8,14 @@ use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_state::command::StartRollout;
 use muster_state::rollout::Disruption;
+use muster_types::kubernetes::CONTAINERD;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
 use super::forward::NODE_TIMEOUT;
 use crate::rollout::kubernetes_upgrade::{
-    check_all_asked, complete_plan, kubernetes_of_plan, outdated_components,
+    check_all_asked, complete_plan, drain_for_runtime, kubernetes_of_plan, outdated_components,
 };
 use crate::rollout::orders::also_leaves;
 
@@ -28,12 +29,24 @@ impl OperatorContext {
         upgrade: &wire::disruption::Upgrade,
     ) -> Result<Vec<String>, Status> {
         let target = kubernetes_of_plan(state, plan);
+        let stored = match &plan.disruption {
+            Disruption::Upgrade { release } => self.participant.releases.staged(release).await,
+            _ => None,
+        };
+        let versions = stored.as_ref().map(|stored| stored.manifest().program_versions());
+        let runtime = versions.and_then(|all| all.get(CONTAINERD)?.as_ref().map(Into::into));
         let mut request = wire::KubernetesStatusRequest::default();
         match (target, &plan.disruption) {
             (Some(target), _) => request.next_minor = target.minor,
             (None, Disruption::Rollback { release }) if state.kubernetes().is_some() => {
                 request.rollback_of = release.as_bytes().to_vec();
                 request.also_leaves = also_leaves(state, release);
+            }
+            (None, _) if runtime.is_some() && state.kubernetes().is_some() => {
+                let nodes = self.kubernetes_of_all(caller, state, &request, NODE_TIMEOUT).await;
+                let drained =
+                    drain_for_runtime((state, plan), (&nodes, runtime), upgrade.skips_drain);
+                return Ok(Vec::from_iter(drained));
             }
             (None, _) => return Ok(Vec::new()),
         }
@@ -43,8 +56,8 @@ impl OperatorContext {
             Box::pin(self.add_own_conditions(caller, state, &mut nodes)).await;
         }
         let mut warnings = complete_plan(state, plan, upgrade, &nodes)?;
-        if let (Some(target), Disruption::Upgrade { release }) = (target, &plan.disruption) {
-            let stored = self.participant.releases.staged(release).await;
+        warnings.extend(drain_for_runtime((state, plan), (&nodes, runtime), upgrade.skips_drain));
+        if let Some(target) = target {
             let brings = |name: &str| {
                 stored.as_ref().is_some_and(|stored| stored.manifest().has_program(name))
             };

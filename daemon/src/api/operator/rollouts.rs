@@ -49,6 +49,10 @@ impl OperatorContext {
         let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
         let upgrade = match kind {
             Some(Kind::Upgrade(upgrade)) => upgrade.clone(),
+            Some(Kind::Rollback(rollback)) => wire::disruption::Upgrade {
+                skips_drain: rollback.skips_drain,
+                ..Default::default()
+            },
             _ => wire::disruption::Upgrade::default(),
         };
         let mut start = parse_start(&state, caller.actor, request).map_err(refusal_status)?;

@@ -86,6 +86,15 @@ impl NodeUpgrader {
         }
     }
 
+    /// Returns the version of containerd that a rollback brings, if that is known.
+    pub async fn runtime_after_rollback(&self, left: LeftReleases) -> Option<ProgramVersion> {
+        let Some(release) = self.evicted_target(&left).await.ok()? else {
+            return kubernetes::runtime_after_rollback(&self.paths, left).await;
+        };
+        let versions = self.releases.store().get(&release)?.manifest().program_versions();
+        versions.get(muster_types::kubernetes::CONTAINERD)?.as_ref().map(Into::into)
+    }
+
     /// Returns the version of Kubernetes that a rollback brings; `None` if this node stays as it is.
     pub async fn kubernetes_after_rollback(
         &self,

@@ -146,7 +146,9 @@ fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption
         Disruption::Reset { then } => {
             Kind::Reset(Reset { powers_off: *then == PowerAction::PowerOff })
         }
-        Disruption::Rollback { release } => Kind::Rollback(Rollback { version: version(release) }),
+        Disruption::Rollback { release } => {
+            Kind::Rollback(Rollback { version: version(release), skips_drain: false })
+        }
         Disruption::Rotate { keys, phase, pauses } => {
             let phase = match phase {
                 RotationPhase::Trust => rotate::Phase::Trust,

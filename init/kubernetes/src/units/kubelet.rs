@@ -16,7 +16,7 @@ pub(super) static UNIT: UnitDefinition = UnitDefinition {
     name: UnitName::new(KUBELET),
     after: StartDependency::Unit(UnitName::new(CONTAINERD)),
     keys: &[Authority, KubeletServer, KubeletClient],
-    ports: &[10248, 10250],
+    ports: &[10248, muster_types::kubernetes::KUBELET_PORT],
     privileges: Privileges::ContainerHost,
     check: UnitProbe::Node,
     invalid_flags: &["--healthz-port=-1"],

@@ -117,6 +117,9 @@ impl Launcher {
         let is_proxy = self.unit.name.as_str() == PROXY;
         let has_nftables = is_proxy && runtime.block_on(has_nftables(&self.host));
         let is_containerd = self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD;
+        if is_containerd {
+            super::sandboxes::repair_cgroups();
+        }
         let drop_ins =
             if is_containerd { runtime.block_on(host_drop_ins(&host, &spec)) } else { Vec::new() };
         let host = KubernetesHost { has_nftables, drop_ins, ..host };

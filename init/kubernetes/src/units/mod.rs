@@ -14,6 +14,7 @@ mod kubelet;
 mod launch;
 mod metrics;
 mod proxy;
+mod sandboxes;
 mod scheduler;
 #[cfg(test)]
 mod tests;
@@ -64,8 +65,15 @@ pub async fn version_in(
     host: &KubernetesHost,
     release: Option<PathBuf>,
 ) -> io::Result<ProgramVersion> {
-    let release = release.unwrap_or_else(|| host.binaries.clone());
-    kubelet::UNIT.version(&KubernetesHost { release, ..host.clone() }).await
+    kubelet::UNIT.version(&host.with_release(release)).await
+}
+
+/// Like [`version_in`], for containerd.
+pub async fn runtime_version_in(
+    host: &KubernetesHost,
+    release: Option<PathBuf>,
+) -> Option<ProgramVersion> {
+    containerd_version(&host.with_release(release)).await
 }
 
 /// Returns the version of the containerd that Muster would run.
@@ -75,8 +83,11 @@ pub(crate) async fn containerd_version(host: &KubernetesHost) -> Option<ProgramV
 }
 
 /// Returns true if the installed programs are not older than those that the units would run. An administrator
-/// has installed them, so a newer minor version counts too.
-pub async fn is_installed_up_to_date(host: &KubernetesHost) -> bool {
+/// has installed them, so a newer minor version counts too. The runtime of a release ends with its Kubernetes.
+pub async fn is_installed_up_to_date(host: &KubernetesHost, release: PathBuf) -> bool {
+    if runtime_version_in(host, None).await < runtime_version_in(host, Some(release)).await {
+        return false;
+    }
     match (kubelet::UNIT.version(&without_release(host)).await, kubelet::UNIT.version(host).await) {
         (Ok(installed), Ok(selected)) => installed >= selected,
         (installed, _) => installed.is_ok(),

@@ -11,10 +11,8 @@ use crate::minors::{self, MINORS};
 
 /// Reads the output of `--version`, and rejects a version that is not supported.
 pub(super) fn parse(unit: &str, printed: &str) -> Result<ProgramVersion, String> {
-    let mut words = printed.split_whitespace();
-    let version =
-        words.find_map(|word| word.trim_start_matches('v').parse::<ProgramVersion>().ok());
-    let version = version.ok_or_else(|| format!("printed no version: {}", quoted(printed)))?;
+    let version = ProgramVersion::find(printed)
+        .ok_or_else(|| format!("printed no version: {}", quoted(printed)))?;
     let (is_supported, supported) = if unit == CONTAINERD {
         ((version.major, version.minor) >= (1, 6), "1.6 or newer".to_owned())
     } else {
