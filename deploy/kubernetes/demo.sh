@@ -54,6 +54,10 @@ show_web
 
 if [[ $check ]]; then
   expect_traces 'processes links cgroups files'
+  # A volume of a local-path provisioner is the node's, like the host name.
+  mkdir "/proc/${machines[0]}/root/opt/volume-$$"
+  [[ ! -e /opt/volume-$$ && $(nsenter --uts --target "${machines[0]}" uname -n) == cp-1 ]] ||
+    { echo "demo.sh: cp-1 shares /opt or the host name with this machine" >&2; exit 1; }
   show musterctl cluster destroy
   expect_traces ''
   echo 'demo.sh: all checks passed'

@@ -5,8 +5,8 @@
 #   machine.sh DISK PROGRAMS COMMAND...
 #   machine.sh --clean [PID...]          removes the cgroups of machines that have ended
 #
-# The machine has its own processes, mounts, cgroups and /run. Its /var/lib, /var/log and changes of /etc are in
-# the directory DISK. The directory PROGRAMS is at /run/kubernetes. SIGKILL is its power cut.
+# The machine has its own processes, mounts, cgroups and /run. Its /var/lib, /var/log and changes of /etc and /opt
+# are in the directory DISK. The directory PROGRAMS is at /run/kubernetes. SIGKILL is its power cut.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 cgroups=/sys/fs/cgroup
@@ -85,10 +85,12 @@ case $1 in
     mount -t tmpfs -o mode=755 tmpfs /run
     mount_cgroups
     enter_cgroup init
-    mkdir -p "$disk"/{var/lib,var/log,etc,work}
+    mkdir -p "$disk"/{var/lib,var/log,etc,work,opt,work-opt}
     touch "$disk/etc/resolv.conf"
     mount --mkdir --bind "$programs" /run/kubernetes
     mount -t overlay -o "lowerdir=/etc,upperdir=$disk/etc,workdir=$disk/work" overlay /etc
+    # Provisioners of local volumes and installers of CNI plugins write there.
+    mount --mkdir -t overlay -o "lowerdir=/opt,upperdir=$disk/opt,workdir=$disk/work-opt" overlay /opt
     mount --bind "$disk/var/log" /var/log
     mount --bind "$disk/var/lib" /var/lib
     # kubelet would set these for the real machine.

@@ -39,8 +39,10 @@ const TOOLS: [(&str, &str); 6] = [
     ("unshare", "util-linux"),
 ];
 
-/// Gives a machine a boot id of its own, and runs its program. A reboot or a reset of a node waits for another one.
-const NEW_BOOT: &str = r#"cd /proc/sys/kernel/random; cat uuid >/run/boot_id; mount --bind /run/boot_id boot_id
+/// Gives a machine its host name and a boot id of its own, and runs its program. A reboot or a reset of a node waits for
+/// another boot id.
+const NEW_BOOT: &str = r#"echo "$0" >/proc/sys/kernel/hostname
+cd /proc/sys/kernel/random; cat uuid >/run/boot_id; mount --bind /run/boot_id boot_id
 cd "$OLDPWD"; exec "$@""#;
 
 /// The part of a cluster's record that only a cluster with Kubernetes has.
@@ -81,6 +83,10 @@ impl LocalMachinesRecord {
                 problems.push(format!("each node has its own {own}: use another path than {path}"));
             }
         }
+        if cluster.starts_with("/opt") {
+            let path = cluster.display();
+            problems.push(format!("each node has its own /opt: use another path than {path}"));
+        }
         if problems.is_empty() { Ok(()) } else { Err(MachineError::Unfit(problems)) }
     }
 
@@ -98,7 +104,7 @@ impl LocalMachinesRecord {
         let mut command = Command::new("unshare");
         command.args(in_namespaces("check")).arg(&self.programs).arg(&address);
         command.arg(programs.musterd()).args(["--check", "--name", "cp-1", "--address", &address]);
-        command.arg("--config").arg(file).arg("--state-dir").arg(temporary.path().join("state"));
+        command.arg("--config").arg(file).args(["--state-dir", "/run/state"]);
         output_of(&mut command).map(drop).map_err(|output| {
             // Warnings about the temporary directory may come first.
             let report = output.split_once("musterd: ").map_or(&*output, |(_, report)| report);
@@ -124,7 +130,7 @@ impl LocalMachinesRecord {
     pub(super) fn start(
         &self,
         (cluster, disk): (&Path, &Path),
-        address: IpAddr,
+        (name, address): (&str, IpAddr),
         (program, arguments): (&Path, Vec<String>),
         log: &File,
     ) -> Result<ProcessIdentity, ProcessError> {
@@ -132,7 +138,7 @@ impl LocalMachinesRecord {
         all.extend([self.bridge.id(), address.to_string()]);
         let paths = [&Self::script(cluster), disk, &self.programs];
         all.extend(paths.map(|path| path.display().to_string()));
-        all.extend(["sh", "-ec", NEW_BOOT, "sh"].map(str::to_owned));
+        all.extend(["sh", "-ec", NEW_BOOT, name].map(str::to_owned));
         all.push(program.display().to_string());
         all.extend(arguments);
         ProcessIdentity::start(Path::new("unshare"), &all, log)
@@ -152,6 +158,6 @@ pub(super) fn remove_cgroups(machines: &[ProcessIdentity]) -> Result<(), Machine
 }
 
 /// Arguments of `unshare` for a part of `network.sh`.
-fn in_namespaces(part: &str) -> [&str; 7] {
-    ["--net", "--mount", "bash", "-c", NETWORK_SCRIPT, "network.sh", part]
+fn in_namespaces(part: &str) -> [&str; 8] {
+    ["--net", "--uts", "--mount", "bash", "-c", NETWORK_SCRIPT, "network.sh", part]
 }

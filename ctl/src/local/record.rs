@@ -170,7 +170,12 @@ impl LocalClusterNode {
         let command = |state: &Path| programs.command(state, self.arguments(cluster, state));
         if let Some(machines) = machines {
             let command = command(&Path::new("/").join(STATE_DIR));
-            return machines.start((cluster, &state), self.address, command, log);
+            return machines.start(
+                (cluster, &state),
+                (self.name.as_str(), self.address),
+                command,
+                log,
+            );
         }
         let (program, arguments) = command(&state);
         ProcessIdentity::start(program, &arguments, log)
