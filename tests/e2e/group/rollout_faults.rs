@@ -321,6 +321,7 @@ fn faults_during_a_rollout_neither_take_a_second_node_away_nor_lose_a_write() {
                 import_script(&cluster, version, lines, DaemonVersion::Current)?;
             }
             let clients = WorkloadClients::of(&cluster)?;
+            clients.poll_every_read();
             if batch.len() > DEFAULT_SEEDS.len() {
                 clients.slow_down(1_000);
             }

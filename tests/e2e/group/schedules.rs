@@ -20,6 +20,7 @@ fn the_usual_seeds_hold_every_kind_of_fault_and_of_birth() {
     assert_eq!(kinds, Fault::KINDS.into_iter().collect());
     assert!(schedules.iter().any(|schedule| schedule.birth.is_some()));
     assert!(schedules.iter().any(|schedule| schedule.crash.is_some()));
+    assert!(schedules.iter().any(|schedule| schedule.restore.is_some()));
     assert!(schedules.iter().any(|schedule| schedule.nodes > schedule.expect));
 }
 
@@ -61,6 +62,7 @@ fn two_clusters_for_one_token_are_seen() {
         birth: Some(FaultEpisode { faults: vec![halves], hold_ms: 60_000, pause_ms: 0 }),
         crash: None,
         episodes: Vec::new(),
+        restore: None,
     };
     let error = run::run_schedule(&schedule).expect_err("two clusters");
     assert!(error.to_string().contains("two clusters for one token"), "{error:?}");

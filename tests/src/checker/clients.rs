@@ -82,6 +82,11 @@ impl WorkloadClients {
         self.recorder.keeps_write_rate.store(true, Ordering::Relaxed);
     }
 
+    /// Lets a client of each node call every read of the API in turn.
+    pub fn poll_every_read(&self) {
+        self.recorder.polls.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the history so far.
     pub fn history(&self) -> OperationHistory {
         self.recorder.history()

@@ -12,6 +12,8 @@ pub mod history;
 pub mod inject;
 pub mod invariants;
 pub mod lost_replies;
+mod reads;
+mod restore;
 pub mod run;
 pub mod schedule;
 pub mod workload;

@@ -14,6 +14,7 @@ use super::clients::WorkloadClients;
 use super::history::{ClusterIdReport, OperationHistory, WriteOperation};
 use super::inject::{FaultInjector, FaultUndo, name, new_address};
 use super::invariants::{self, one_cluster};
+use super::restore;
 use super::schedule::{BirthFaultStep, FaultEpisode, FaultSchedule};
 use crate::address_change::AddressChange;
 use crate::cluster::{ClusterPlan, LabCluster};
@@ -117,6 +118,7 @@ impl Run {
         let access = ClusterAccess::of(&injector.cluster, addresses)?;
         let names = injector.cluster.names();
         let clients = WorkloadClients::start(&injector.cluster.operator, access, names, self.start);
+        clients.poll_every_read();
         for episode in &schedule.episodes {
             let outcome = self.episode(&mut injector, episode, clients.leader().as_deref());
             self.history = Some(clients.history());
@@ -132,12 +134,20 @@ impl Run {
             sleep(Duration::from_millis(300));
             has_enough(&clients.history())
         })?;
+        let leader = clients.leader();
         let mut history = clients.finish()?;
         self.observe_disks(&injector.cluster)?;
         history.cluster_ids.extend(self.cluster_ids.clone());
         let checked = self.check(&history);
         self.history = Some(history);
-        Ok(RunCoverage { recovery, ..checked? })
+        let coverage = checked?;
+        if let Some(episode) = &schedule.restore {
+            restore::begin(&injector.cluster)?;
+            self.episode(&mut injector, episode, leader.as_deref())?;
+            self.note(&format!("restore {}", restore::check(&injector.cluster)?));
+            self.await_health(&injector.cluster)?;
+        }
+        Ok(RunCoverage { recovery, ..coverage })
     }
 
     fn form(&mut self, injector: &mut FaultInjector<'_>, schedule: &FaultSchedule) -> Result<()> {

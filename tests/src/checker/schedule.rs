@@ -137,6 +137,8 @@ pub struct FaultSchedule {
     /// Power loss during the birth.
     pub crash: Option<BirthCrash>,
     pub episodes: Vec<FaultEpisode>,
+    /// Faults during a restore of etcd, at the end.
+    pub restore: Option<FaultEpisode>,
 }
 
 /// Power loss of one machine, once enough have started to found the cluster.
@@ -171,10 +173,19 @@ impl FaultSchedule {
         let mut address_change = false;
         let episodes = (0..count).map(|_| episode(&mut rng, nodes, &mut address_change)).collect();
         // Newer parts draw last, so that seeds keep the faults that they had.
-        let mut schedule =
-            Self { seed, expect: nodes, nodes, starts, birth, crash: None, episodes };
+        let mut schedule = Self {
+            seed,
+            expect: nodes,
+            nodes,
+            starts,
+            birth,
+            crash: None,
+            episodes,
+            restore: None,
+        };
         schedule.add_spare_machines(&mut rng);
         schedule.add_crash(&mut rng);
+        schedule.restore = rng.chance(1, 2).then(|| episode(&mut rng, nodes, &mut true));
         schedule
     }
 
@@ -304,6 +315,9 @@ impl fmt::Display for FaultSchedule {
         }
         for FaultEpisode { faults, hold_ms, pause_ms } in &self.episodes {
             write!(f, "; {faults:?} for {hold_ms} ms, then a pause of {pause_ms} ms")?;
+        }
+        if let Some(FaultEpisode { faults, hold_ms, .. }) = &self.restore {
+            write!(f, "; a restore under {faults:?} for {hold_ms} ms")?;
         }
         Ok(())
     }

@@ -39,6 +39,8 @@ pub(super) struct Recorder {
     pub(super) extra_pause: AtomicU64,
     /// True if the writers of tokens keep their rate in a long history.
     pub(super) keeps_write_rate: AtomicBool,
+    /// True if a client of each node calls every read of the API in turn.
+    pub(super) polls: AtomicBool,
     history: Mutex<OperationHistory>,
     leader: Mutex<Option<String>>,
 }
@@ -50,6 +52,7 @@ impl Recorder {
             next: AtomicU64::new(1),
             extra_pause: AtomicU64::new(0),
             keeps_write_rate: AtomicBool::new(false),
+            polls: AtomicBool::new(false),
             history: Mutex::default(),
             leader: Mutex::default(),
         }
@@ -84,7 +87,7 @@ impl Recorder {
     fn extra_pause_after(&self, work: Operation) -> Duration {
         let mut millis = self.extra_pause.load(Ordering::Relaxed);
         let keeps_rate = match work {
-            Operation::WriteEtcd | Operation::ReadMembers => true,
+            Operation::WriteEtcd | Operation::ReadMembers | Operation::Poll => true,
             Operation::WriteTokens => self.keeps_write_rate.load(Ordering::Relaxed),
             Operation::ReadTokens | Operation::ReadEtcd => false,
         };
@@ -119,11 +122,18 @@ pub(super) enum Operation {
     WriteEtcd,
     ReadEtcd,
     ReadMembers,
+    Poll,
 }
 
 impl Operation {
-    pub(super) const ALL: [Self; 5] =
-        [Self::WriteTokens, Self::ReadTokens, Self::WriteEtcd, Self::ReadEtcd, Self::ReadMembers];
+    pub(super) const ALL: [Self; 6] = [
+        Self::WriteTokens,
+        Self::ReadTokens,
+        Self::WriteEtcd,
+        Self::ReadEtcd,
+        Self::ReadMembers,
+        Self::Poll,
+    ];
 }
 
 impl Client {
@@ -139,7 +149,9 @@ impl Client {
 
     /// Works until `stop`. A call in progress is finished.
     pub(super) async fn work(mut self, work: Operation, stop: watch::Receiver<bool>) {
+        let mut round = 0;
         while !*stop.borrow() {
+            round += 1;
             let start = Instant::now();
             let done = match work {
                 Operation::WriteTokens => self.write_token().await,
@@ -147,6 +159,11 @@ impl Client {
                 Operation::WriteEtcd => self.write_etcd().await,
                 Operation::ReadEtcd => self.read_etcd().await,
                 Operation::ReadMembers => self.read_members().await,
+                Operation::Poll if self.recorder.polls.load(Ordering::Relaxed) => {
+                    Box::pin(super::reads::poll(&mut self.operator, round)).await;
+                    Ok(())
+                }
+                Operation::Poll => Ok(()),
             };
             if done.is_err() {
                 // The address may have changed, and etcd's client has a fixed one.
