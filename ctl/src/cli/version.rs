@@ -62,8 +62,12 @@ struct Asked {
 /// Without a cluster, the nodes have told their versions at the first contact.
 fn before_birth(error: CallError) -> Result<Asked, CallError> {
     let CallError::NoCluster { nodes, .. } = error else { return Err(error) };
-    let servers =
-        nodes.into_iter().map(|of| Server { node: of.name, version: of.version, release: None });
+    let servers = nodes.into_iter().map(|of| Server {
+        node: of.name,
+        version: of.version,
+        build: None,
+        release: None,
+    });
     Ok(Asked { servers: servers.collect(), levels: None, failed: None })
 }
 
@@ -74,15 +78,16 @@ async fn ask(api: &mut ApiClient) -> Result<Asked, CallError> {
         let NodeAnswers { answers, failures } = api.node_status(what).await?;
         let total = answers.len() + failures.len();
         let server = |(node, status): (String, NodeStatusReply)| {
-            let version = status.version;
-            Server { node, version, release: status.boot.map(|boot| boot.release) }
+            let (version, build) = (status.version, non_empty(status.build));
+            Server { node, version, build, release: status.boot.map(|boot| boot.release) }
         };
         let servers = answers.into_iter().map(server).collect();
         return Ok(Asked { servers, levels: None, failed: failure_of(failures, total) });
     }
-    let VersionReply { version, node, feature_levels, release, .. } =
+    let VersionReply { version, build, node, feature_levels, release, .. } =
         api.fetch_version(what).await?;
-    let servers = vec![Server { node, version, release: non_empty(release) }];
+    let servers =
+        vec![Server { node, version, build: non_empty(build), release: non_empty(release) }];
     Ok(Asked { servers, levels: feature_levels, failed: None })
 }
 
@@ -106,6 +111,9 @@ impl VersionView {
 struct Server {
     node: String,
     version: String,
+    /// Tells two builds of one version apart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    build: Option<String>,
     /// `None` without `muster-init`.
     #[serde(skip_serializing_if = "Option::is_none")]
     release: Option<String>,
@@ -128,9 +136,10 @@ impl From<FeatureLevels> for FeatureLevelsView {
 impl Render for VersionView {
     fn text(&self) -> String {
         let mut lines = vec![format!("musterctl {}", self.client)];
-        for Server { node, version, release } in &self.servers {
+        for Server { node, version, build, release } in &self.servers {
+            let build = build.as_ref().map(|of| format!(", build {of}")).unwrap_or_default();
             let release = release.as_ref().map(|of| format!(", release {of}")).unwrap_or_default();
-            lines.push(format!("musterd   {version} ({node}){release}"));
+            lines.push(format!("musterd   {version} ({node}){release}{build}"));
         }
         if let Some(levels) = &self.feature_levels {
             lines.push(format!("cluster   feature level {}", levels.current));
@@ -168,8 +177,12 @@ mod tests {
     fn a_version_shows_what_holds_a_feature_level_back() {
         let view = |behind: &[&str]| {
             let behind = behind.iter().map(ToString::to_string).collect();
-            let server =
-                Server { node: "cp-1".to_owned(), version: "0.2.0".to_owned(), release: None };
+            let server = Server {
+                node: "cp-1".to_owned(),
+                version: "0.2.0".to_owned(),
+                build: None,
+                release: None,
+            };
             VersionView {
                 client: "0.2.0".to_owned(),
                 server: Some(server.clone()),

@@ -1,4 +1,4 @@
-//! The voters that answer at this moment, for a node that is about to disrupt itself.
+//! The voters that answer at this moment, before a disruption.
 
 use std::time::Duration;
 

@@ -9,6 +9,24 @@ use muster_types::NodeId;
 /// Workers that probe for one check. Each costs every control-plane node a handshake.
 const MAX_PROBING_WORKERS: usize = 16;
 
+/// A port that one node does not reach on another.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BlockedPath {
+    pub(crate) text: String,
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) port: u32,
+    pub(crate) is_udp: bool,
+}
+
+impl BlockedPath {
+    fn new((from, to): (&str, &str), probe: &PortProbe, doubt: &str) -> Self {
+        let (port, protocol) = (probe.port, if probe.udp { "UDP" } else { "TCP" });
+        let text = format!("{from} cannot reach {to} on {protocol} {port}{doubt}");
+        Self { text, from: from.to_owned(), to: to.to_owned(), port, is_udp: probe.udp }
+    }
+}
+
 /// Returns the workers that probe. In a large cluster, each `offset` selects other ones of those that are alive.
 pub(crate) fn probing_workers(
     mut workers: Vec<NodeId>,
@@ -26,7 +44,7 @@ pub(crate) fn probing_workers(
 pub(crate) fn blocked_for_workers(
     control_plane: &[NodeStatusReply],
     workers: &[NodeStatusReply],
-) -> Vec<String> {
+) -> Vec<BlockedPath> {
     // UDP and TCP have one number, and a node probes only its own TCP port.
     let probes = control_plane.iter().flat_map(|reply| &reply.port_probes);
     let open: BTreeSet<_> = probes
@@ -35,12 +53,12 @@ pub(crate) fn blocked_for_workers(
         .collect();
     let mut findings = BTreeSet::new();
     for NodeStatusReply { name, port_probes, .. } in workers {
-        for PortProbe { node, port, udp, answered, heard, .. } in port_probes {
-            if !answered && open.contains(&(node, *port)) {
-                let protocol = if *udp { "UDP" } else { "TCP" };
+        for probe in port_probes {
+            if !probe.answered && open.contains(&(&probe.node, probe.port)) {
                 // No node probes a worker, so silence does not show the direction.
-                let doubt = if *udp && !heard { ", or the answers are lost" } else { "" };
-                findings.insert(format!("{name} cannot reach {node} on {protocol} {port}{doubt}"));
+                let doubt =
+                    if probe.udp && !probe.heard { ", or the answers are lost" } else { "" };
+                findings.insert(BlockedPath::new((name, &probe.node), probe, doubt));
             }
         }
     }
@@ -49,7 +67,7 @@ pub(crate) fn blocked_for_workers(
 
 /// Returns a finding for each pair of nodes, port and direction that is blocked. A port that answers
 /// no node is none: its node or program is down, which other checks report.
-pub(crate) fn blocked_ports(replies: &[NodeStatusReply]) -> Vec<String> {
+pub(crate) fn blocked_ports(replies: &[NodeStatusReply]) -> Vec<BlockedPath> {
     let probes: Vec<(&str, &PortProbe)> = replies
         .iter()
         .flat_map(|reply| reply.port_probes.iter().map(|probe| (reply.name.as_str(), probe)))
@@ -86,10 +104,9 @@ pub(crate) fn mtu_holes(replies: &[NodeStatusReply]) -> Vec<String> {
 
 /// Describes a blocked path. An exchange over UDP fails in either direction: if this node hears the
 /// other one, its own packets are lost, otherwise those of the other one.
-fn finding(from: &str, probe: &PortProbe) -> String {
-    let PortProbe { node, port, udp, heard, .. } = probe;
-    let (from, to) = if *udp && !heard { (node.as_str(), from) } else { (from, node.as_str()) };
-    format!("{from} cannot reach {to} on {} {port}", if *udp { "UDP" } else { "TCP" })
+fn finding(from: &str, probe: &PortProbe) -> BlockedPath {
+    let node = probe.node.as_str();
+    BlockedPath::new(if probe.udp && !probe.heard { (node, from) } else { (from, node) }, probe, "")
 }
 
 #[cfg(test)]
@@ -104,13 +121,17 @@ mod tests {
         PortProbe { port: 50_000, udp: true, heard, ..tcp(node, answered) }
     }
 
+    fn texts(paths: Vec<BlockedPath>) -> Vec<String> {
+        paths.into_iter().map(|path| path.text).collect()
+    }
+
     fn found<const N: usize>(replies: [(&str, Vec<PortProbe>); N]) -> Vec<String> {
         let reply = |(name, port_probes): (&str, _)| NodeStatusReply {
             name: name.to_owned(),
             port_probes,
             ..NodeStatusReply::default()
         };
-        blocked_ports(&replies.map(reply))
+        texts(blocked_ports(&replies.map(reply)))
     }
 
     #[test]
@@ -127,7 +148,7 @@ mod tests {
             reply("w", vec![api("a", true), udp("a", false, false), udp("down", false, false)]),
         ];
         assert_eq!(
-            blocked_for_workers(&control_plane, &workers),
+            texts(blocked_for_workers(&control_plane, &workers)),
             [
                 "v cannot reach a on TCP 50000",
                 "v cannot reach a on UDP 50000",

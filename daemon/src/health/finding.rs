@@ -7,7 +7,7 @@ pub(crate) struct Finding {
     /// Name of the node that it is about.
     pub(crate) node: Option<String>,
     /// Arguments of `musterctl` that help more than those of the condition; empty for no command.
-    pub(crate) next: Option<&'static str>,
+    pub(crate) next: Option<String>,
 }
 
 impl Finding {
@@ -15,8 +15,8 @@ impl Finding {
         Self { text, node: Some(node.to_owned()), next: None }
     }
 
-    pub(crate) fn with_next(self, next: &'static str) -> Self {
-        Self { next: Some(next), ..self }
+    pub(crate) fn with_next(self, next: &str) -> Self {
+        Self { next: Some(next.to_owned()), ..self }
     }
 }
 

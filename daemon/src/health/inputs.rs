@@ -7,6 +7,7 @@ use muster_state::ClusterState;
 use muster_state::rollout::Rollout;
 use muster_types::{NodeId, NodeName, UnixMillis};
 
+use super::blocked_ports::BlockedPath;
 use super::finding::{Finding, RuleOutcome, found};
 
 /// The work that gathers inputs. Each level includes those before it.
@@ -57,7 +58,7 @@ pub(crate) struct HealthProbes {
     pub(crate) member_lists: Vec<(String, BTreeSet<String>)>,
     pub(crate) alarms: Option<Result<Vec<wire::EtcdAlarm>, String>>,
     /// Differences in etcd's data; `None` if it was not compared.
-    pub(crate) differences: Option<Vec<String>>,
+    pub(crate) differences: Option<Vec<Finding>>,
 }
 
 impl<'a> HealthInputs<'a> {
@@ -110,6 +111,20 @@ impl<'a> HealthInputs<'a> {
             return RuleOutcome::Unknown("there is no majority to compare".to_owned());
         }
         found(findings)
+    }
+
+    /// Like [`Self::compared`], with the command that probes each path.
+    pub(crate) fn blocked(&self, paths: Vec<BlockedPath>) -> RuleOutcome {
+        let finding = |BlockedPath { text, from, to, port, is_udp }| {
+            let address = self.state.find(&to).ok().and_then(|member| member.addresses.first());
+            let target = address.zip(u16::try_from(port).ok());
+            let next = target.map(|(address, port)| {
+                let flag = if is_udp { " --udp" } else { "" };
+                format!("probe {}{flag} -n NODE", std::net::SocketAddr::new(address.ip(), port))
+            });
+            Finding { text, node: Some(from), next }
+        };
+        self.compared(paths.into_iter().map(finding).collect::<Vec<_>>())
     }
 
     /// Omits a result in a cluster without Kubernetes.

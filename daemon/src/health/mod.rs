@@ -5,7 +5,7 @@ pub(crate) mod blocked_ports;
 mod checks;
 pub(crate) mod conditions;
 mod etcd;
-mod finding;
+pub(crate) mod finding;
 pub(crate) mod inputs;
 pub(crate) mod local_inputs;
 pub(crate) mod network_policies;

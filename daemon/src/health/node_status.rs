@@ -128,6 +128,8 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         waiting_for: waiting_for.unwrap_or_default(),
         unreachable: String::new(),
         version: VERSION.to_owned(),
+        build: crate::process::version::build().to_owned(),
+        failing_watches: muster_kubernetes::api::watch::failures(),
         units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
         clock_ms: clock::now_millis().as_millis(),
         clock_offset_ms: 0,

@@ -12,7 +12,7 @@ use muster_types::{NodeName, UnixMillis};
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use crate::config::agreed;
-use crate::process::version::VERSION;
+use crate::process::version::{VERSION, build};
 
 /// Log entries that a replica may be behind. The nodes are not asked in the same instant.
 const MAX_LAG: u64 = 1_000;
@@ -69,8 +69,23 @@ pub(super) fn other_version(node: &wire::NodeStatusReply) -> Option<String> {
     } else {
         ""
     };
-    (node.version != VERSION)
-        .then(|| format!("{} runs {}, not {VERSION}{advice}", node.name, node.version))
+    if node.version != VERSION {
+        return Some(format!("{} runs {}, not {VERSION}{advice}", node.name, node.version));
+    }
+    let is_comparable = node.architecture == std::env::consts::ARCH && !node.build.is_empty();
+    (is_comparable && node.build != build()).then(|| {
+        format!(
+            "{} runs the build {} of {VERSION}, not {}",
+            node.name,
+            sanitize(&node.build),
+            build()
+        )
+    })
+}
+
+pub(super) fn failing_watches(node: &wire::NodeStatusReply) -> Option<String> {
+    let failure = sanitize(node.failing_watches.first()?);
+    Some(format!("{} cannot follow {failure}", node.name))
 }
 
 /// Lists the nodes of each release, if there are several. Two releases may have the same `musterd`.
@@ -296,6 +311,21 @@ mod tests {
     use muster_state::fixtures::TestReplica;
 
     use super::*;
+
+    #[test]
+    fn another_build_of_this_version_is_named_unless_it_is_for_another_processor() {
+        let node = |build: &str, architecture: &str| wire::NodeStatusReply {
+            version: VERSION.to_owned(),
+            build: build.to_owned(),
+            architecture: architecture.to_owned(),
+            ..Default::default()
+        };
+        let own = std::env::consts::ARCH;
+        assert_eq!(build().len(), 8);
+        assert_eq!(other_version(&node(build(), own)), None);
+        assert_eq!(other_version(&node("0123abcd", "other")), None);
+        assert!(other_version(&node("0123abcd", own)).unwrap().contains("0123abcd"));
+    }
 
     #[test]
     fn a_scheduled_snapshot_is_a_backup_once_it_is_uploaded() {

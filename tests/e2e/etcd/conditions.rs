@@ -248,11 +248,10 @@ fn follow_failures(cluster: &LabCluster, expected: &[&str]) -> Result<()> {
         );
         Ok(checks)
     })?;
-    // The checks of ports leave these to the operator.
-    let probe = format!("{}:50000 -n cp-2", cluster.node("cp-1").host.address());
     for check in failed {
         let next = check["next"].as_str().and_then(|next| next.strip_prefix("musterctl "));
-        let next = next.with_context(|| check.to_string())?.replace("ADDRESS:PORT -n NODE", &probe);
+        let next = next.with_context(|| check.to_string())?;
+        ensure!(!["ADDRESS", "NODE", "FILE"].iter().any(|word| next.contains(word)), "{check}");
         let output = cluster.ctl_at("cp-1", &next.split(' ').collect::<Vec<_>>())?;
         // A command about a broken node shows what it has found, and may still fail.
         ensure!(output.code == Some(0) || !output.out.is_empty(), "{check}: {output:?}");

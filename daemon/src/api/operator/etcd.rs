@@ -90,19 +90,6 @@ impl OperatorContext {
         }
     }
 
-    /// Returns the nodes whose etcd does not answer in time.
-    pub(super) async fn silent_etcd_members(
-        &self,
-        state: &ClusterState,
-        limit: Duration,
-    ) -> Vec<NodeId> {
-        let asked = etcd_clients::members(state).map(async |(node, _)| {
-            let answer = timeout(limit, self.one_status(state, &node)).await;
-            (!matches!(answer, Ok(Ok(_)))).then_some(node)
-        });
-        join_all(asked).await.into_iter().flatten().collect()
-    }
-
     /// Returns the ids of the members as each member lists them, by the name of its node. One that does not answer
     /// in time is left out.
     pub(super) async fn etcd_member_lists(
@@ -123,7 +110,7 @@ impl OperatorContext {
         caller: &CallContext,
         state: &ClusterState,
         members: &[wire::EtcdMemberStatus],
-    ) -> Option<Vec<String>> {
+    ) -> Option<Vec<crate::etcd::comparison::DataDifference>> {
         let (mut voters, mut answering) = (BTreeMap::new(), Vec::new());
         for (node, record) in state.etcd().nodes() {
             let EtcdMemberPhase::Voter { member_id } = record.phase else { continue };

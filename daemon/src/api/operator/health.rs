@@ -57,7 +57,12 @@ impl OperatorContext {
         let members = inputs.etcd.as_deref().unwrap_or_default();
         let mut differences = None;
         if compares_data {
-            differences = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
+            let found = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
+            differences = found.map(|all| {
+                all.into_iter()
+                    .map(|one| crate::health::finding::Finding::on(&one.member, one.text))
+                    .collect()
+            });
         }
         inputs.probes = HealthProbes { differences, ..probes };
         let answers = |name: String| {

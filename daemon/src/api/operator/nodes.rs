@@ -30,6 +30,7 @@ impl OperatorContext {
         let feature_levels = Some(feature_levels(&self.group.state()));
         Ok(wire::VersionReply {
             version: VERSION.to_owned(),
+            build: crate::process::version::build().to_owned(),
             node,
             release,
             feature_levels,

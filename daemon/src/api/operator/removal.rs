@@ -182,15 +182,12 @@ impl OperatorContext {
         state: &ClusterState,
         node: &NodeId,
     ) -> Result<QuorumEvidence, Status> {
-        let etcd = async {
-            if state.etcd().node(node).is_none() {
-                return Vec::new();
-            }
-            self.silent_etcd_members(state, ETCD_TIMEOUT).await
+        let evidence = if state.etcd().node(node).is_some() {
+            Box::pin(crate::config::voters::observe(&self.group)).await
+        } else {
+            self.group.quorum_evidence().await
         };
-        let (evidence, etcd_silent) = tokio::join!(self.group.quorum_evidence(), etcd);
-        let evidence = evidence.map_err(|error| unavailable(&error))?;
-        Ok(QuorumEvidence { etcd_silent: etcd_silent.into_iter().collect(), ..evidence })
+        evidence.map_err(|error| unavailable(&error))
     }
 
     /// Removes the node's member from etcd. Succeeds if the node becomes silent meanwhile: then the

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::verdict::DataDifference;
 use self::verdict::{DataVerdict, MemberSample};
 
 /// Size in use, in bytes, above which nothing is hashed. A member serves no read and applies no write meanwhile.
@@ -52,7 +53,7 @@ impl EtcdDataComparison {
         voters: &BTreeMap<EtcdMemberId, String>,
         clients: impl FnOnce() -> Vec<MemberClient>,
         limit: Duration,
-    ) -> Option<Vec<String>> {
+    ) -> Option<Vec<DataDifference>> {
         let is_started = self.progress.send_if_modified(|progress| {
             let is_due =
                 !progress.is_running && progress.due.is_none_or(|due| due <= Instant::now());

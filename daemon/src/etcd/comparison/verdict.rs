@@ -54,24 +54,39 @@ impl DataVerdict {
     }
 
     /// Returns the findings about the present voters. `None` if no difference is known, and not all were compared.
-    pub(super) fn findings(&self, voters: &BTreeMap<EtcdMemberId, String>) -> Option<Vec<String>> {
+    pub(super) fn findings(
+        &self,
+        voters: &BTreeMap<EtcdMemberId, String>,
+    ) -> Option<Vec<DataDifference>> {
         let names = |side: &Members| -> BTreeSet<&str> {
             side.iter().filter_map(|id| Some(voters.get(id)?.as_str())).collect()
         };
         let mut sides: Vec<_> = self.sides.iter().map(names).filter(|s| !s.is_empty()).collect();
         sides.sort_by_key(|side| (side.len(), side.first().copied()));
+        let member = sides.iter().flatten().next().copied().unwrap_or_default().to_owned();
         let sides: Vec<_> = sides.into_iter().map(|s| Vec::from_iter(s).join(" and ")).collect();
         match sides.split_first() {
-            Some((smallest, others)) if !others.is_empty() => Some(vec![format!(
-                "the data of {smallest} differ from those of {}; save each side, let a right \
+            Some((smallest, others)) if !others.is_empty() => Some(vec![DataDifference {
+                member,
+                text: format!(
+                    "the data of {smallest} differ from those of {}; save each side, let a right \
                  member lead, then replace the wrong ones",
-                others.join(", and from those of ")
-            )]),
+                    others.join(", and from those of ")
+                ),
+            }]),
             _ => {
                 (voters.len() > 1 && voters.keys().all(|id| self.equal.contains(id))).then(Vec::new)
             }
         }
     }
+}
+
+/// Members whose data differ.
+#[derive(Debug, Clone)]
+pub(crate) struct DataDifference {
+    /// Name of a node of the smallest side.
+    pub(crate) member: String,
+    pub(crate) text: String,
 }
 
 /// Returns the one member that differs from all others, if those are at least two, equal, and not behind it.
@@ -119,7 +134,7 @@ mod tests {
 
     fn shown(verdict: &DataVerdict, voters: &[u64]) -> Option<String> {
         let voters = voters.iter().map(|id| (EtcdMemberId(*id), format!("cp-{id}"))).collect();
-        verdict.findings(&voters).map(|findings| findings.concat())
+        verdict.findings(&voters).map(|findings| findings.into_iter().map(|one| one.text).collect())
     }
 
     fn names_the_second(verdict: &DataVerdict) -> bool {

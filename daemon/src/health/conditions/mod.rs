@@ -94,7 +94,7 @@ fn violated(findings: &[Finding], severity: Severity, next: &str) -> wire::Check
     nodes.dedup();
     let first = listed.iter().find(|finding| finding.node.is_some() || finding.next.is_some());
     let node = first.and_then(|finding| finding.node.as_deref()).unwrap_or("NODE");
-    let next = match first.and_then(|finding| finding.next).unwrap_or(next) {
+    let next = match first.and_then(|finding| finding.next.as_deref()).unwrap_or(next) {
         "" => String::new(),
         arguments => format!("musterctl {}", arguments.replace("NODE", node)),
     };

@@ -69,16 +69,16 @@ pub(super) const CONDITIONS: &[Condition] = &[
         name: "control-plane nodes reach each other's ports",
         severity: Failure,
         cost: Probes,
-        next: "probe ADDRESS:PORT -n NODE",
-        rule: |of| of.compared(blocked_ports(&of.probes.ports)),
+        next: "members",
+        rule: |of| of.blocked(blocked_ports(&of.probes.ports)),
     },
     Condition {
         id: "worker-ports",
         name: "workers reach the control plane's ports",
         severity: Failure,
         cost: Probes,
-        next: "probe ADDRESS:PORT -n NODE",
-        rule: |of| of.compared(blocked_for_workers(&of.probes.ports, &of.probes.workers)),
+        next: "members",
+        rule: |of| of.blocked(blocked_for_workers(&of.probes.ports, &of.probes.workers)),
     },
     Condition {
         id: "path-mtu",
@@ -141,7 +141,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
         name: "etcd's members have the same data",
         severity: Failure,
         cost: Probes,
-        next: "etcd snapshot FILE -n NODE",
+        next: "etcd snapshot NODE.db -n NODE",
         rule: |of| of.probes.differences.clone().map_or(Omitted, found),
     },
     Condition {
@@ -301,7 +301,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
         name: "etcd has a recent snapshot",
         severity: Warning,
         cost: Status,
-        next: "etcd snapshot FILE",
+        next: "etcd snapshot etcd.db",
         rule: warnings::missing_snapshot,
     },
     Condition {
@@ -385,6 +385,14 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: crate::health::network_policies::unenforced,
     },
     Condition {
+        id: "kubernetes-watches",
+        name: "routes and DNS follow the Kubernetes API",
+        severity: Warning,
+        cost: Status,
+        next: "kubernetes status",
+        rule: |of| of.with_kubernetes(of.each_node(warnings::failing_watches)),
+    },
+    Condition {
         id: "pod-security",
         name: "no API server awaits its Pod Security default",
         severity: Warning,
@@ -413,7 +421,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
         name: "logs reach their destinations",
         severity: Warning,
         cost: Status,
-        next: "probe ADDRESS:PORT -n NODE",
+        next: "logs musterd -n NODE",
         rule: |of| warnings::failing_endpoints(of, |node| node.log_destinations.as_slice()),
     },
     Condition {

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -78,12 +79,31 @@ pub trait WatchedResource: PartialEq + Sized {
     fn read(object: &Value) -> Self;
 }
 
-/// Keeps the cache current. Never returns.
-pub async fn run<T: WatchedResource>(client: KubernetesApiClient, cache: &WatchCache<T>) {
-    run_with_health(client, cache, &WatchHealth::default()).await;
+/// The watches of [`run`] in this process, each with its path.
+static RUNNING: Mutex<Vec<(&str, Weak<WatchHealth>)>> = Mutex::new(Vec::new());
+
+/// Returns each watch of [`run`] that keeps failing: what it reads, and the error.
+pub fn failures() -> Vec<String> {
+    let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let failure = |(path, health): &(&str, Weak<WatchHealth>)| {
+        let kind = path.split('?').next()?.rsplit('/').next()?;
+        Some(format!("the {kind}: {}", health.upgrade()?.failure()?))
+    };
+    running.iter().filter_map(failure).collect()
 }
 
-/// Like [`run`], and records its failures.
+/// Keeps the cache current. Never returns. While it keeps failing, it is among the [`failures`].
+pub async fn run<T: WatchedResource>(client: KubernetesApiClient, cache: &WatchCache<T>) {
+    let health = Arc::new(WatchHealth::default());
+    {
+        let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|(_, health)| health.strong_count() > 0);
+        running.push((T::PATHS[0], Arc::downgrade(&health)));
+    }
+    run_with_health(client, cache, &health).await;
+}
+
+/// Like [`run`], for a caller that reports the failures itself.
 pub async fn run_with_health<T: WatchedResource>(
     mut client: KubernetesApiClient,
     cache: &WatchCache<T>,
