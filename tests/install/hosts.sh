@@ -36,6 +36,7 @@ part_hosts() {
     musterd firewall firewalld --config node.yaml >rules; sh -e rules; sh -e rules 2>/dev/null'
   hardened n2 "$install --wait 3m"
   check_firewalls
+  check_watchdog
   check_replacement
   check_purge
   remove_containers
@@ -64,6 +65,13 @@ check_firewalls() {
     nft delete table ip own'
 }
 
+# A musterd that hangs is replaced, and its pods keep running.
+check_watchdog() {
+  on n2 'hung=$(pgrep -x musterd) pod=$(pgrep -n -f "httpd -[f]"); kill -STOP "$hung"
+    timeout 120 tail --pid "$hung" -f /dev/null
+    musterd install --config /etc/muster/node.yaml --wait 2m && kill -0 "$pod"'
+}
+
 # A package with an older containerd does not replace the node's.
 check_replacement() {
   on n2 'cd /usr/local; cp bin/musterd next && echo >>next && mv next bin/musterd
@@ -74,7 +82,9 @@ check_replacement() {
 check_purge() {
   on n1 '[[ -s /var/log/muster/audit && $(grep -rls text-of-a-secret /var/log/pods /var/lib/kubelet | wc -l) -ge 2 ]]
     mkdir -p /var/kept /var/lib/kubelet/pods/other && echo data >/var/kept/file && mount --bind /var/kept /var/lib/kubelet/pods/other
+    mkdir /var/kept/disk && mount -t tmpfs none /var/kept/disk && echo other >/var/log/containers/of-podman
     musterd uninstall --purge
+    mountpoint /var/kept/disk && rm /var/log/containers/of-podman || exit
     [[ ! $(grep -rls text-of-a-secret /var/log/{pods,containers} /var/lib/{kubelet,cni} /var/big /run/muster) && -s /var/kept/file ]]
     [[ ! $(find /var/log/{pods,containers,kube-apiserver,muster} /var/lib/{kubelet,cni} /var/big ! -type d 2>/dev/null) ]]'
 }

@@ -3,7 +3,7 @@
 
 pub mod agreed;
 pub mod host;
-pub(crate) mod own_hold;
+pub mod own_hold;
 pub mod registries;
 pub mod settings;
 pub mod source;

@@ -16,14 +16,15 @@ use crate::raft::RaftGroup;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A hold of this node. If it is dropped, the leader frees it once the node's etcd answers.
-pub(crate) struct OwnHold {
+#[derive(Debug)]
+pub struct OwnHold {
     group: RaftGroup,
     take: TakeSlot,
 }
 
 impl OwnHold {
     /// Waits for the slot. A node that is not ready and reaches no leader needs none: its change may be the repair.
-    pub(crate) async fn take(
+    pub async fn take(
         group: RaftGroup,
         operation: SlotOperation,
         patience: Duration,
@@ -84,7 +85,7 @@ impl OwnHold {
     }
 
     /// Ends a hold under which nothing has gone down.
-    pub(crate) async fn free(&self) {
+    pub async fn free(&self) {
         let change = SlotChange::Free { nonce: self.take.nonce };
         self.group.propose(Command::ChangeSlot(change)).await.ok(); // else it expires
     }

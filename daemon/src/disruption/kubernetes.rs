@@ -47,15 +47,19 @@ pub async fn select_programs(paths: Arc<NodePaths>, host: &KubernetesHost) -> Re
         let (programs, stage, slot) = spawn_blocking(read).await?;
         let mut programs = programs.map_err(io::Error::other)?;
         release::select(programs.as_ref().map(|(directory, _)| directory.as_path())).await?;
-        if let Some((directory, false)) = &programs
-            && units::is_installed_up_to_date(host, directory.clone()).await
-        {
-            programs = None;
+        let mut former_runtime = None;
+        if matches!(programs, Some((_, false))) && units::is_installed_up_to_date(host).await {
             release::select(None).await?;
+            if let Some((directory, _)) = programs.take()
+                && release_runtime::is_newer_than_installed(host, &directory).await
+            {
+                former_runtime = Some(directory);
+            }
         }
-        // The runtime of the last release stays with its Kubernetes.
+        // The runtime of the last release stays with its Kubernetes, and after that until the installed one is as new.
         let programs = programs.map(|(directory, _)| directory);
-        release_runtime::select(host, programs.as_ref().or(slot.as_ref()).map(PathBuf::as_path))?;
+        let runtime = programs.as_ref().or(slot.as_ref()).or(former_runtime.as_ref());
+        release_runtime::select(host, runtime.map(PathBuf::as_path))?;
         let stage = stage.filter(|_| programs.is_some());
         let Some(stage) = stage else { return Ok(()) };
         release::select_former(Some(&former)).await?;

@@ -49,12 +49,11 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
     }
     let state_dir = args.state_dir.clone().or(installed);
     let state_dir = state_dir.filter(|path| path.exists());
-    if purge {
-        // The path may name another directory by now.
-        state_dir.as_deref().map_or(Ok(()), StateDir::check_layout)?;
-    }
     let (is_installed, has_pods) =
         (Path::new(SERVICE_FILE).exists(), Path::new(PODS_FILE).exists());
+    if let Some(path) = state_dir.as_deref().filter(|_| purge) {
+        check_purge(path, is_installed)?;
+    }
     if is_installed {
         systemctl(&["disable", "--now", SERVICE])?;
         if has_pods {
@@ -83,6 +82,20 @@ pub fn uninstall(args: &Args, purge: bool) -> Result<String, FatalError> {
         has_pods.then(|| "reboot to clear the pods' mounts, links and firewall rules".to_owned()),
     );
     Ok(lines.join("\n"))
+}
+
+/// Refuses to delete what is no longer this node's.
+fn check_purge(state_dir: &Path, is_installed: bool) -> Result<(), FatalError> {
+    // The path may name another directory by now.
+    StateDir::check_layout(state_dir)?;
+    if !is_installed && StateDir::kubernetes_in(state_dir).exists() && pod_data::has_kubelet() {
+        return Err(FatalError::Machine(format!(
+            "a kubelet runs that is not the service's, and --purge would delete the files of its pods; nothing was \
+             changed\nstop that kubelet, or delete {} and {DEFAULT_CONFIG} yourself",
+            state_dir.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Deletes all files of a node that has stopped. Returns a line for the operator.

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Lab, LabOptions, new_token};
 use muster_kit::{bounded, until};
+use muster_state::rollout::SlotOperation;
 use muster_state::{Command, CommandOutcome};
+use musterd::config::own_hold::OwnHold;
 use musterd::raft::GroupError;
 use tokio::task::JoinSet;
 
@@ -50,6 +52,30 @@ async fn an_isolated_leader_steps_down_and_its_own_entries_are_overwritten() -> 
     assert_eq!(lab.number(&state), Some(3));
     lab.assert_equal(&[0, 1, 2]).await;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_the_network_waits_for_the_slot_and_for_a_voter_that_is_away() {
+    let mut lab = Lab::founded(LabOptions::default()).await;
+    let leader = lab.leader().await;
+    let [one, other] = lab.others(leader)[..] else { unreachable!() };
+    let take = async |lab: &Lab, at| {
+        let operation = SlotOperation::ChangeNetwork;
+        Box::pin(OwnHold::take(lab.group(at), operation, Duration::ZERO, || true)).await
+    };
+    let hold = until("the slot", async || take(&lab, one).await.ok().flatten()).await;
+    assert!(take(&lab, other).await.is_err(), "two nodes try another network at once");
+    hold.free().await;
+
+    lab.kill(other);
+    until("a refusal", async || match take(&lab, one).await {
+        Ok(hold) => {
+            hold?.free().await;
+            None
+        }
+        Err(why) => why.contains("majority").then_some(()),
+    })
+    .await;
 }
 
 /// The cut leader holds entries that no other node has, and the third node is lost. No other node

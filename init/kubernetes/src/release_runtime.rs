@@ -10,8 +10,11 @@ use std::{fs, io};
 
 use muster_files::temporary_path;
 use muster_types::kubernetes::CONTAINERD;
+use muster_units::supervisor::Privileges;
+use muster_units::units::ProgramVersion;
 
 use crate::host::{CNI_PLUGINS, KubernetesHost, RUN_DIR, RUNTIME_DIR, failed, make_directory};
+use crate::program::printed_version;
 use crate::units::containerd_version;
 
 const SHIM: &str = "containerd-shim-runc-v2";
@@ -87,6 +90,19 @@ pub async fn check_return_to_installed(
     ))
 }
 
+/// Returns true if the directory of a release has a newer containerd or runc than the installed one.
+pub async fn is_newer_than_installed(host: &KubernetesHost, release: &Path) -> bool {
+    let version = async |path: &Path| {
+        ProgramVersion::find(&printed_version(Privileges::Inherited, path).await.ok()?)
+    };
+    for name in [CONTAINERD, "runc"] {
+        if version(&release.join(name)).await > version(&host.installed_program(name)).await {
+            return true;
+        }
+    }
+    false
+}
+
 fn without_release(host: &KubernetesHost) -> KubernetesHost {
     KubernetesHost { release_runtime: host.binaries.clone(), ..host.clone() }
 }
@@ -94,6 +110,28 @@ fn without_release(host: &KubernetesHost) -> KubernetesHost {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_release_with_a_newer_containerd_or_runc_is_told_from_the_installed_ones() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let with = |containerd: &str, runc: &str| {
+            let directory = tempfile::tempdir().unwrap();
+            for (name, version) in [(CONTAINERD, containerd), ("runc", runc)] {
+                let path = directory.path().join(name);
+                fs::write(&path, format!("#!/bin/sh\necho {name} version {version}\n")).unwrap();
+                fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+            }
+            directory
+        };
+        let installed = with("v2.0.0", "1.2.0");
+        let host = KubernetesHost::inspect(installed.path(), installed.path());
+        for (containerd, runc, expected) in
+            [("v2.1.9", "1.2.0", true), ("v2.0.0", "1.2.1", true), ("v1.7.0", "1.2.0", false)]
+        {
+            let release = with(containerd, runc);
+            assert_eq!(is_newer_than_installed(&host, release.path()).await, expected);
+        }
+    }
 
     #[test]
     fn the_path_of_a_shim_stays_valid_after_its_release_is_left() {

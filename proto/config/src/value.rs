@@ -274,7 +274,10 @@ pub(super) fn file_content(text: &str) -> Result<String, String> {
 pub(super) fn manifest(text: &str) -> Result<Arc<str>, String> {
     not_redacted(text)?;
     // A stored configuration may have control characters. The API server reports them.
-    let printable = text.replace(|c: char| c.is_control() && !c.is_ascii_whitespace(), "?");
+    let is_unprintable = |c: char| {
+        (c.is_control() && !matches!(c, '\t' | '\n' | '\r')) || matches!(c, '\u{fffe}' | '\u{ffff}')
+    };
+    let printable = text.replace(is_unprintable, "?").replace('\u{feff}', "");
     split_manifest(&printable).map(|_| text.into())
 }
 

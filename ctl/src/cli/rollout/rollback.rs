@@ -29,7 +29,7 @@ pub(crate) struct Rollback {
     /// Release to leave; needed to go further back after a rollback [default: that of the last upgrade]
     #[arg(long, value_name = "VERSION")]
     from: Option<String>,
-    /// Keep the pods on a node that returns to an older major version of containerd, which restarts their containers
+    /// Keep the pods on a node that returns to an older major version of containerd, or that reboots into an image
     #[arg(long)]
     no_drain: bool,
     #[command(flatten)]

@@ -83,11 +83,8 @@ pub(crate) async fn containerd_version(host: &KubernetesHost) -> Option<ProgramV
 }
 
 /// Returns true if the installed programs are not older than those that the units would run. An administrator
-/// has installed them, so a newer minor version counts too. The runtime of a release ends with its Kubernetes.
-pub async fn is_installed_up_to_date(host: &KubernetesHost, release: PathBuf) -> bool {
-    if runtime_version_in(host, None).await < runtime_version_in(host, Some(release)).await {
-        return false;
-    }
+/// has installed them, so a newer minor version counts too.
+pub async fn is_installed_up_to_date(host: &KubernetesHost) -> bool {
     match (kubelet::UNIT.version(&without_release(host)).await, kubelet::UNIT.version(host).await) {
         (Ok(installed), Ok(selected)) => installed >= selected,
         (installed, _) => installed.is_ok(),
