@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use muster_kit::until;
 use muster_messages::hello::{RenewRequest, renew_reply};
-use muster_state::command::{RaiseFeatureLevel, RecoverCluster};
+use muster_state::command::RecoverCluster;
 use muster_state::feature_level::RECOVERY;
-use muster_state::{AuditActor, Command, MemberReport};
+use muster_state::{AuditActor, Command};
 use muster_types::{Role, Timeline};
 use musterd::machine::membership_file::NodeMembership;
 use musterd::membership::check::MembershipCheck;
@@ -19,14 +19,7 @@ use crate::support::{Lab, LabOptions};
 
 /// Commits a recovery that removes the machine 1.
 async fn recover(lab: &Lab) -> anyhow::Result<()> {
-    for at in 0..2 {
-        let Command::Report(report) = lab.numbered_write(7) else { unreachable!() };
-        let (node, addresses) = (lab.id(at), vec![lab.nodes[at].plan.address]);
-        let report = MemberReport { node, addresses, feature_level: Some(RECOVERY), ..report };
-        lab.group(0).propose(Command::Report(report)).await?.into_result()?;
-    }
-    let raise = RaiseFeatureLevel { level: RECOVERY, by: AuditActor::Cluster };
-    lab.group(0).propose(Command::RaiseFeatureLevel(raise)).await?.into_result()?;
+    lab.raise_level(0..2, RECOVERY).await?;
     let recover = RecoverCluster {
         timeline: Timeline(1),
         survivors: lab.ids([0]),

@@ -58,6 +58,7 @@ async fn an_isolated_leader_steps_down_and_its_own_entries_are_overwritten() -> 
 async fn a_change_of_the_network_waits_for_the_slot_and_for_a_voter_that_is_away() {
     let mut lab = Lab::founded(LabOptions::default()).await;
     let leader = lab.leader().await;
+    lab.raise_level(0..3, muster_state::feature_level::SUPPORTED).await.expect("the level");
     let [one, other] = lab.others(leader)[..] else { unreachable!() };
     let take = async |lab: &Lab, at| {
         let operation = SlotOperation::ChangeNetwork;

@@ -344,7 +344,8 @@ mod tests {
                           [Freeze(Node(1))] for 4690 ms, then a pause of 1443 ms; [Loss { \
                           percent: 19 }] for 1048 ms, then a pause of 412 ms; \
                           [Freeze(Node(1))] for 3441 ms, then a pause of 899 ms; [PowerLoss] \
-                          for 4432 ms, then a pause of 1620 ms";
+                          for 4432 ms, then a pause of 1620 ms; a restore under \
+                          [OneWayCut { to: 3, from: 4 }] for 2786 ms";
 
     #[test]
     fn every_kind_of_fault_and_every_cluster_size_is_in_a_few_hundred_seeds() {

@@ -299,6 +299,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         etcd_rejection: "MemberAdd: permission denied".to_owned(),
         network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         lacks_pod_security: true,
+        failing_watches: vec!["the nodes: forbidden".to_owned()],
         machine_warnings: vec!["swap is on".to_owned()],
         secret_files: vec!["/root/node.yaml".to_owned()],
         config: Some(wire::NodeConfigStatus {

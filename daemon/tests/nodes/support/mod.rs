@@ -13,7 +13,8 @@ use muster_kit::until;
 use muster_pki::identity::IdentityKey;
 use muster_pki::token::Token;
 use muster_state::command::{
-    AdmitMember, CreateToken, FoundCluster, FoundingMember, InstallAuthorities, TokenGrant,
+    AdmitMember, CreateToken, FoundCluster, FoundingMember, InstallAuthorities, RaiseFeatureLevel,
+    TokenGrant,
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome, MemberReport};
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, MemberDirectory};
@@ -55,6 +56,23 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
+    /// Reports this feature level for these nodes, which are all members, and raises the cluster's to it.
+    pub(crate) async fn raise_level(
+        &self,
+        members: std::ops::Range<usize>,
+        level: FeatureLevel,
+    ) -> anyhow::Result<()> {
+        for at in members {
+            let Command::Report(report) = self.numbered_write(7) else { unreachable!() };
+            let (node, addresses) = (self.id(at), vec![self.nodes[at].plan.address]);
+            let report = MemberReport { node, addresses, feature_level: Some(level), ..report };
+            self.group(0).propose(Command::Report(report)).await?.into_result()?;
+        }
+        let raise = RaiseFeatureLevel { level, by: AuditActor::Cluster };
+        self.group(0).propose(Command::RaiseFeatureLevel(raise)).await?.into_result()?;
+        Ok(())
+    }
+
     /// Starts the founders with Raft and the other nodes with an endpoint only.
     pub(crate) async fn start(options: LabOptions) -> Self {
         log();

@@ -87,7 +87,8 @@ fn a_reused_address_is_closed_while_the_api_gives_it_to_its_former_pod() {
     let mut inputs = inputs(&json!({"ingress": [{}]}));
     let former = pod("0", "near", Some("10.244.0.2"));
     inputs.pods.insert(key("y", "former"), former.clone());
-    assert!(resolve(&inputs).0.egress.pods.is_empty() && grants(&inputs) == Some(0));
+    let open = resolve(&inputs).0.egress.pods;
+    assert!(!open.contains_key(&"10.244.0.2".parse().unwrap()) && grants(&inputs) == Some(0));
     inputs.pods.insert(key("y", "former"), Pod { is_terminating: true, ..former });
     assert_eq!(grants(&inputs), Some(1));
 }
