@@ -132,9 +132,11 @@ impl Openings {
             changes.extend([
                 format!("--zone={ZONE} --add-forward"),
                 format!("--zone={ZONE} {}", ports(&FOR_PODS)),
-                format!("--policy={from} --add-ingress-zone={ZONE} --add-egress-zone=ANY"),
+                format!("--policy={from} --add-ingress-zone={ZONE}"),
+                format!("--policy={from} --add-egress-zone=ANY"),
                 format!("--policy={from} --set-target=ACCEPT"),
-                format!("--policy={to} --add-ingress-zone=ANY --add-egress-zone={ZONE}"),
+                format!("--policy={to} --add-ingress-zone=ANY"),
+                format!("--policy={to} --add-egress-zone={ZONE}"),
             ]);
             changes.extend(
                 self.nodes.iter().map(|nodes| format!("--policy={to} {}", accept(nodes, ""))),
