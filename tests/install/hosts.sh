@@ -56,7 +56,7 @@ check_firewalls() {
     done
     kubectl wait --for=condition=Ready pod/n1 pod/n2 --timeout=2m
     for node in n1 n2; do
-      kubectl exec "$node" -- timeout 60 sh -c "for to in n1 n2; do until wget -qO- -T 3 \$to:8080/key; do sleep 1; done; done; nc -w 3 kubernetes 443"
+      kubectl exec "$node" -- timeout 60 sh -c "for to in n1 n2; do until timeout 3 wget -qO- \$to:8080/key; do sleep 1; done; done; nc -w 3 kubernetes 443"
     done
     musterctl health --wait
     nft "add table ip own; add chain ip own in { type filter hook input priority 0; }
