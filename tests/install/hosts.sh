@@ -6,7 +6,7 @@
 hardened() { on "$1" "umask 077; $2"; }
 
 part_hosts() {
-  local base node install='musterd install --config node.yaml'
+  local base node mount command install='musterd install --config node.yaml'
   debian_base iptables nftables conntrack kmod procps rpm ufw firewalld
   create_lab
   for node in 1 2; do
@@ -18,13 +18,16 @@ part_hosts() {
   hardened n1 'musterctl init prod --kubernetes --control-planes 1 --static 10.0.0.11 >/dev/null
     sed "s/^cluster:/&\n  network: {routing: vxlan}/; s|^machine:|&\n  audit: {file: /var/log/muster/audit}|" prod/node.yaml >node.yaml'
 
-  for node in /opt /var; do
-    refused n1 78 "$node is mounted with noexec" "unshare -m sh -c 'mount -o remount,bind,noexec $node; musterd --check install --config node.yaml'"
+  for mount in /opt /var; do
+    refused n1 78 "$mount is mounted with noexec" "unshare -m sh -c 'mount -o remount,bind,noexec $mount; musterd --check install --config node.yaml'"
   done
   refused n1 78 '/opt is mounted read-only' "unshare -m sh -c 'mount -o remount,bind,ro /opt; $install'"
-  hardened n1 'mkdir /etc/systemd/system/musterd.service.d
-    printf "[Service]\nExecStart=\nExecStart=/bin/false\n" >/etc/systemd/system/musterd.service.d/own.conf'
-  hardened n1 "! $install"' && ! systemctl is-enabled musterd && [[ $(systemctl show -P SubState musterd) != *@(running|restart) ]]'
+  # A service that cannot start, and one that ends by itself.
+  for command in /missing '/usr/bin/timeout 1 sleep 2'; do
+    hardened n1 "mkdir -p /etc/systemd/system/musterd.service.d
+      printf '[Service]\nExecStart=\nExecStart=$command\n' >/etc/systemd/system/musterd.service.d/own.conf"
+    hardened n1 "! $install"' && ! systemctl is-enabled musterd && [[ $(systemctl show -P SubState musterd) != *@(running|restart) ]]'
+  done
 
   hardened n1 'printf "[Service]\nEnvironment=https_proxy=http://127.0.0.1:9\n" >/etc/systemd/system/musterd.service.d/own.conf
     rmdir /var/lib/muster; mkdir -p /var/big/muster; ln -s /var/big/muster /var/lib/muster

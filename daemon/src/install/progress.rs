@@ -19,8 +19,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_mins(2);
 /// Time after which a service that does not run has failed. systemd starts it again after 2 s.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the last line for the operator. `wait` is the value of `--wait`. `was_installed`: the service ran a
-/// member before, so it goes on trying after a failure.
+/// Returns the last line for the operator. `wait` is the value of `--wait`.
 pub(super) fn follow(
     wait: Option<Duration>,
     was_installed: bool,
@@ -35,12 +34,7 @@ pub(super) fn follow(
             stopped += POLL_INTERVAL;
         }
         if stopped >= STOPPED_TIMEOUT {
-            let service = if was_installed {
-                "the service goes on trying"
-            } else {
-                systemctl(&["disable", "--now", SERVICE])?;
-                "the service is stopped and disabled"
-            };
+            let service = after_failure(was_installed)?;
             return Err(FatalError::Missing(format!(
                 "musterd exits, and {service}\n`journalctl -u musterd` has the reason; correct it, then repeat \
                  this command"
@@ -59,6 +53,15 @@ pub(super) fn follow(
         }
         sleep(POLL_INTERVAL);
     }
+}
+
+/// Ends a service that does not start, unless it `was_installed` for a member before. Returns what it does now.
+pub(super) fn after_failure(was_installed: bool) -> Result<&'static str, FatalError> {
+    if was_installed {
+        return Ok("the service goes on trying");
+    }
+    systemctl(&["disable", "--now", SERVICE])?;
+    Ok("the service is stopped and disabled")
 }
 
 /// Returns `None` while it is worth waiting.

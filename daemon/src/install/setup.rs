@@ -91,7 +91,10 @@ pub fn install(
         sysctls.apply().iter().for_each(|warning| say(warning));
     }
 
-    start(config, options, is_running, is_member, &lock, say)?;
+    if let Err(error) = start(config, options, is_running, is_member, &lock, say) {
+        say(progress::after_failure(was_installed)?);
+        return Err(error);
+    }
     drop(lock);
     let followed = progress::follow(options.wait, was_installed, say);
     if let Some(path) = &source {
