@@ -11,7 +11,8 @@ part_hosts() {
   create_lab
   for node in 1 2; do
     machine "n$node" "1$node" --volume "$dist:/dist:ro" --volume "$PWD/target/kubernetes/images:/images:ro" --volume /opt
-    on "n$node" 'systemctl disable --now --quiet firewalld'
+    # A firewalld that is stopped during its start leaves its table.
+    on "n$node" 'systemctl disable --now --quiet firewalld; nft flush ruleset'
   done
   hardened n1 'rpm --quiet --install --nodeps /dist/*.rpm'
   hardened n2 'tar -C /usr/local -xf /dist/muster-*.tar.gz && [[ ! $(find /usr/local -type d ! -perm -555) ]]'
@@ -55,7 +56,7 @@ check_firewalls() {
       kubectl run "$node" --image muster.internal/busybox:1 --port 8080 --expose --override-type strategic --overrides "{\"spec\": {
         \"nodeName\": \"$node\", \"volumes\": [{\"name\": \"own\", \"secret\": {\"secretName\": \"own\"}}],
         \"containers\": [{\"name\": \"$node\", \"volumeMounts\": [{\"name\": \"own\", \"mountPath\": \"/own\"}]}]}}" \
-        -- sh -c "cat /own/key; httpd -f -p 8080 -h /own"
+        -- sh -c "cat /own/key; echo; httpd -f -p 8080 -h /own"
     done
     kubectl wait --for=condition=Ready pod/n1 pod/n2 --timeout=2m
     for node in n1 n2; do
@@ -72,6 +73,7 @@ check_firewalls() {
 check_watchdog() {
   on n2 'hung=$(pgrep -x musterd) pod=$(pgrep -n -f "httpd -[f]"); kill -STOP "$hung"
     timeout 120 tail --pid "$hung" -f /dev/null
+    timeout 60 sh -c "until pgrep -x musterd; do sleep 1; done"
     musterd install --config /etc/muster/node.yaml --wait 2m && kill -0 "$pod"'
 }
 

@@ -77,13 +77,14 @@ pub(super) fn delete() -> io::Result<()> {
     delete_files(Path::new(cache), |name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
 }
 
-/// Deletes Muster's audit file, and its rotated copies.
+/// Deletes Muster's audit file, its rotated copies, and the file that names its cluster.
 pub(super) fn delete_audit_file(path: &Path) -> io::Result<()> {
     let own = path.file_name().unwrap_or_default().to_string_lossy();
     let is_copy =
         |rest: &str| rest.strip_prefix('.').is_some_and(|number| number.parse::<u8>().is_ok());
     delete_files(muster_files::parent(path), |name| {
-        name.strip_prefix(&*own).is_some_and(|rest| rest.is_empty() || is_copy(rest))
+        name.strip_prefix(&*own)
+            .is_some_and(|rest| ["", ".cluster"].contains(&rest) || is_copy(rest))
     })
 }
 
@@ -108,7 +109,7 @@ mod tests {
     #[test]
     fn an_audit_file_is_deleted_with_its_copies_and_nothing_else() {
         let directory = tempfile::tempdir().unwrap();
-        for name in ["audit", "audit.1", "audit.5", "audit.conf", "audit2"] {
+        for name in ["audit", "audit.1", "audit.5", "audit.cluster", "audit.conf", "audit2"] {
             fs::write(directory.path().join(name), "").unwrap();
         }
         delete_audit_file(&directory.path().join("audit")).unwrap();
