@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2154,SC2016 # variables of tests/install.sh; the machines expand their commands
+# shellcheck disable=SC2154,SC2034,SC2016 # variables of tests/install.sh; the machines expand their commands
 # The part `hosts` of tests/install.sh; sourced after cluster.sh.
 
 # Runs commands on a machine that has the umask of hardening guides.
@@ -7,15 +7,17 @@ hardened() { on "$1" "umask 077; $2"; }
 
 part_hosts() {
   local base node mount command install='musterd install --config node.yaml'
-  debian_base iptables nftables conntrack kmod procps rpm ufw firewalld
+  debian_base iptables nftables conntrack kmod procps rpm ufw firewalld containerd
   create_lab
   for node in 1 2; do
     machine "n$node" "1$node" --volume "$dist:/dist:ro" --volume "$PWD/target/kubernetes/images:/images:ro" --volume /opt
     # A firewalld that is stopped during its start leaves its table.
-    on "n$node" 'systemctl disable --now --quiet firewalld; nft flush ruleset'
+    on "n$node" 'systemctl disable --now --quiet firewalld containerd; nft flush ruleset'
   done
   hardened n1 'rpm --quiet --install --nodeps /dist/*.rpm'
   hardened n2 'tar -C /usr/local -xf /dist/muster-*.tar.gz && [[ ! $(find /usr/local -type d ! -perm -555) ]]'
+  # This node begins with Debian's containerd and runc.
+  on n2 'mkdir bundled && mv /usr/local/lib/muster/{containerd,containerd-shim-runc-v2,ctr,runc} bundled'
   hardened n1 'musterctl init prod --kubernetes --control-planes 1 --static 10.0.0.11 >/dev/null
     sed "s/^cluster:/&\n  network: {routing: vxlan}/; s|^machine:|&\n  audit: {file: /var/log/muster/audit}|" prod/node.yaml >node.yaml'
 
@@ -77,8 +79,14 @@ check_watchdog() {
     musterd install --config /etc/muster/node.yaml --wait 2m && kill -0 "$pod"'
 }
 
-# A package with an older containerd does not replace the node's.
+# Pods keep running through the change to the package's containerd. An older one then does not replace that.
 check_replacement() {
+  on n2 'pod=$(pgrep -n -f "httpd -[f]"); [[ $("/proc/$(pgrep -x containerd)/exe" --version) == *" 1.6."* ]]
+    mv bundled/* /usr/local/lib/muster
+    musterd install --config node.yaml --replace-binaries --wait 3m
+    cmp /usr/local/lib/muster/containerd "/proc/$(pgrep -x containerd)/exe" && sleep 5 && kill -0 "$pod"'
+  on n1 'export PATH=$PATH:/usr/lib/muster
+    kubectl exec n2 -- true && [[ $(kubectl get pod n2 -o "jsonpath={..restartCount}") == 0 ]]'
   on n2 'cd /usr/local; cp bin/musterd next && echo >>next && mv next bin/musterd
     printf "#!/bin/sh\necho containerd 1.6.20\n" >next && chmod 755 next && mv next lib/muster/containerd'
   refused n2 78 'containerd from 2.' 'musterd install --config node.yaml --replace-binaries'
