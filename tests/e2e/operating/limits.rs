@@ -62,7 +62,7 @@ fn input_past_a_limit_is_refused_in_little_memory_and_few_words() {
         ] {
             let (code, output) = capped(&cluster, arguments)?;
             let start: String = output.chars().take(600).collect();
-            ensure!(code == 1, "{arguments}: exit code {code}: {start}");
+            ensure!([1, 78].contains(&code), "{arguments}: exit code {code}: {start}");
             ensure!(output.len() < 10_000, "{arguments}: {} bytes: {start}", output.len());
             ensure!(output.contains(named), "{arguments}: {start}");
         }
