@@ -104,7 +104,8 @@ monitor() { socat -t 120 - "UNIX-CONNECT:$work/$1.monitor" <<<"$2" | tr -d '\r';
 # Presses the power button.
 power_off() {
   monitor "$1" system_powerdown >/dev/null
-  eventually 300 test ! -e "$work/$1.pid"
+  # Pods get their grace periods, and with -icount a machine's time is several times slower than the host's.
+  eventually 1200 test ! -e "$work/$1.pid"
   cut_power "tpm$1"
 }
 
