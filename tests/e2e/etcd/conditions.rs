@@ -197,7 +197,7 @@ fn a_missing_snapshot_and_a_slow_disk_are_shown_until_they_end() {
             "no snapshot has been taken",
         )?;
         let file = cluster.operator.dir().join("first.db").display().to_string();
-        cluster.run(&next.replace("FILE", &file))?.success()?;
+        cluster.run(&next.replace("etcd.db", &file))?.success()?;
         until_condition(&cluster, &OVERVIEWS, ("etcd-snapshot", "ok"), "")?;
 
         let node = cluster.node("cp-1");
