@@ -98,6 +98,7 @@ check_purge() {
     mkdir /var/kept/disk && mount -t tmpfs none /var/kept/disk && echo other >/var/log/containers/of-podman
     musterd uninstall --purge
     mountpoint /var/kept/disk && rm /var/log/containers/of-podman || exit
-    [[ ! $(grep -rls text-of-a-secret /var/log/{pods,containers} /var/lib/{kubelet,cni} /var/big /run/muster) && -s /var/kept/file ]]
-    [[ ! $(find /var/log/{pods,containers,kube-apiserver,muster} /var/lib/{kubelet,cni} /var/big ! -type d 2>/dev/null) ]]'
+    left=$(find /var/log/{pods,containers,kube-apiserver,muster} /var/lib/{kubelet,cni} /var/big /run/muster ! -type d 2>/dev/null || true)
+    [[ ! $left ]] || { echo "left: $left" && exit 1; }
+    grep data /var/kept/file'
 }
