@@ -20,7 +20,7 @@ use crate::command::{SlotChange, TakeSlot};
 use crate::rollout::SlotOperation;
 
 /// The highest level that this version supports.
-const RELEASED: FeatureLevel = FeatureLevel(6);
+const RELEASED: FeatureLevel = FeatureLevel(7);
 
 /// The level from which the founding token admits a control-plane node only with an admin's approval.
 pub const APPROVALS: FeatureLevel = FeatureLevel(6);
