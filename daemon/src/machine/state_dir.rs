@@ -63,10 +63,37 @@ pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// The directory of etcd's data from before the last restores.
 pub(crate) const ETCD_BEFORE_RESTORE: &str = "etcd-before-restore";
 
-/// The entries that only a control-plane node has.
-pub(crate) const CONTROL_PLANE_DIRECTORIES: [&str; 4] =
-    ["raft", "etcd", SNAPSHOTS, ETCD_BEFORE_RESTORE];
-pub(crate) const CONTROL_PLANE_FILES: [&str; 2] = [ETCD_BEFORE_ROLLOUT, "restore-etcd"];
+/// The entries that a worker needs. A demotion erases all others, so a new file of workers must be added here.
+pub(crate) const WORKER_ENTRIES: [&str; 25] = [
+    "format",
+    LOCK,
+    "identity.key",
+    "birth",
+    "membership.json",
+    "peers.json",
+    "settings.json",
+    "log",
+    // The images, and the containers of the pods, which keep running.
+    "kubernetes",
+    "kubelet.json",
+    "releases",
+    "slots",
+    "kubernetes-release",
+    "kubernetes-stage",
+    "kubernetes-former",
+    // Markers.
+    FENCED,
+    NEWER_DATA,
+    RESET,
+    "join-only",
+    "reboot",
+    "retry",
+    "second-start",
+    "updater",
+    // Those of the drivers in deploy/drivers.
+    "bootc-target",
+    "flatcar",
+];
 
 fn is_empty_disk(entry: &fs::DirEntry) -> bool {
     let is_of_mkfs = |inner: io::Result<fs::DirEntry>| {

@@ -1,5 +1,7 @@
 //! Reading and checking the whole document.
 
+mod role_patches;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -96,6 +98,7 @@ impl ConfigDocument {
         let config = checked.map(|document| NodeConfig::read(document, name.clone()));
         problems.finish(config.map(|config| NodeConfig {
             blanks: self.blanks.clone(),
+            devices_by_role: self.devices_by_role(name),
             role: self.member_role.unwrap_or(config.role),
             ..config
         }))

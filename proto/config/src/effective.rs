@@ -50,6 +50,8 @@ pub struct NodeConfig {
     pub install: InstallConfig,
     /// Blank conditions of selectors and blank values in patches, in the whole document.
     pub blanks: Vec<ConfigProblem>,
+    /// On a machine that has no role yet: the disks and interfaces that patches by role set.
+    pub devices_by_role: Vec<ConfigProblem>,
 }
 
 /// Settings that are the same for every node.
@@ -154,12 +156,19 @@ impl NodeConfig {
             host: HostConfig::read(document.tree()),
             install: InstallConfig::read(document.tree()),
             blanks: Vec::new(),
+            devices_by_role: Vec::new(),
         }
     }
 
     /// Refuses the blanks. Only the file that a member already has may keep them.
     pub fn check_blanks(&self) -> Result<(), ConfigError> {
         let problems = self.blanks.clone();
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    }
+
+    /// Refuses patches by role that choose the disks or the interfaces of a machine that has no role yet.
+    pub fn check_devices_by_role(&self) -> Result<(), ConfigError> {
+        let problems = self.devices_by_role.clone();
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
     }
 

@@ -137,6 +137,12 @@ impl Image {
             })?);
         }
         let config = self.config.as_deref().map(read_node_file).transpose()?;
+        if let Some((path, (_, document))) = self.config.as_ref().zip(config.as_ref())
+            && !self.worker
+        {
+            let checked = document.check_devices_of_any_machine(&hardware_name(&[]));
+            checked.map_err(|error| OsError::Config(error.in_file(&path.display().to_string())))?;
+        }
         let context = if config.is_some() && !self.worker { context.ok() } else { Some(context?) };
         let operator = context.as_ref().map(ClusterContext::identity).transpose()?;
         let mut for_joining = None;

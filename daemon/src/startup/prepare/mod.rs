@@ -181,6 +181,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         check_membership(membership, &state_dir, &config, &role_origin)?;
     } else {
         config.check_blanks().map_err(|problems| file.invalid(problems))?;
+        config.check_devices_by_role().map_err(|problems| file.invalid(problems))?;
         check_authorities(&config)?;
     }
     let token = node_token(token, membership.as_mut(), file)?;
@@ -389,7 +390,8 @@ impl CheckedStartup {
         let state = Arc::new(StateDir::open(&state_dir)?);
         let (identity, promises) = identity::open(&state, membership.is_some())?;
         if let Some(membership) = &mut membership {
-            role_change::prepare(&state, membership, identity.node_id(), config.role)?;
+            let me = identity.node_id();
+            role_change::prepare(&state, membership, me, &config, &self.config_file)?;
             NodeToken::store_id(membership, &state);
         } else {
             restore::persist(&state, &promises.record, restore_etcd.as_ref())?;

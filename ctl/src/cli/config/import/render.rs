@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_config::{ClusterConfig, ConfigDocument, ConfigError};
+use muster_os::stored::hardware_name;
 use serde_json::{Value, json};
 use tonic::codegen::http::Uri;
 use zeroize::Zeroizing;
@@ -102,6 +103,11 @@ pub(super) fn node_files(
         nest(serde_saphyr::from_str(template).expect("the template was checked"), birth);
     let names = machines.iter().filter_map(name_by_mac);
     control_plane["patches"] = names.chain(patches(machines, |machine| &machine.local)).collect();
+    // The documents of Talos choose disks and interfaces by role, which a machine with `auto` does not have yet.
+    let document = ConfigDocument::parse_without_token(&Zeroizing::new(yaml(&control_plane)))?;
+    if document.check_devices_of_any_machine(&hardware_name(&[])).is_err() {
+        control_plane["machine"]["type"] = "control-plane".into();
+    }
     let mut worker = control_plane.clone();
     worker["machine"]["type"] = "worker".into();
     for section in ["machine", "cluster"] {

@@ -68,6 +68,7 @@ pub(crate) fn check_new(config: &NodeConfig) -> Result<()> {
     stored::check_image(config)?;
     config
         .check_blanks()
+        .and_then(|()| config.check_devices_by_role())
         .map_err(|error| error.in_file(stored::NODE_FILE))
         .map_err(anyhow::Error::msg)?;
     if let Some(arguments) = config.host.kernel_args.as_deref().filter(|_| is_signed()) {
