@@ -54,7 +54,8 @@ successor reset worker-1 --yes --watch --settle 5s --deadline 20m
 shows 4 'waits for a configuration'
 eventually 120 successor os logs 10.99.0.14 --insecure
 refuses "does not know this operator's key" musterctl apply-config --nodes 10.99.0.14 --file worker.yaml
-refuses 'has been a worker' musterctl apply-config --nodes 10.99.0.14 --file lab/node.yaml
+sed 's|^  type: .*|  type: control-plane|' lab/node.yaml >control-plane.yaml
+refuses 'has been a worker' musterctl apply-config --nodes 10.99.0.14 --file control-plane.yaml
 # The file still names the founder, and without a network the machine learns nothing from its cluster.
 nft add table bridge lab '{ chain forward { type filter hook forward priority 0; iifname tap4 drop; }; }'
 successor apply-config --nodes 10.99.0.14 --file worker.yaml --insecure

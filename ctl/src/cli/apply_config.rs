@@ -25,6 +25,9 @@ pub(crate) struct ApplyConfig {
     /// Patch of the file, or @FILE; may be repeated
     #[arg(short = 'p', long, value_name = "PATCH", allow_hyphen_values = true)]
     config_patch: Vec<String>,
+    /// For a machine in maintenance mode: send it the whole node.yaml, to found a cluster that is gone again
+    #[arg(long)]
+    founder: bool,
     #[arg(from_global)]
     nodes: Vec<NodeArgument>,
     #[command(flatten)]
@@ -59,14 +62,15 @@ impl ApplyConfig {
         api: impl FnOnce() -> Result<ApiClient, E>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { file, config_patch, nodes, options, access } = self;
+        let Self { file, config_patch, founder, nodes, options, access } = self;
         let api = || api().map_err(Into::into);
         let addresses = nodes.iter().filter_map(|node| match node {
             NodeArgument::Address(address) => Some(SocketAddr::new(*address, PORT)),
             _ => None,
         });
         let addresses: Vec<_> = addresses.collect();
-        if access.code
+        if founder
+            || access.code
             || access.insecure
             || access.recovery_key.is_some()
             || addresses.first().is_some_and(|at| needs_adoption(*at))
@@ -77,7 +81,7 @@ impl ApplyConfig {
             {
                 return Err(ApplyConfigError::NoAdoption.into());
             }
-            return Adopt { addresses, file, yes: options.is_confirmed(), access }
+            return Adopt { addresses, file, yes: options.is_confirmed(), founder, access }
                 .run(&mut api()?, out)
                 .await;
         }

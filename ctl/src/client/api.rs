@@ -133,6 +133,24 @@ impl ApiClient {
         Ok(contact)
     }
 
+    /// Returns true if a node proves that the context's cluster exists. Unlike a first contact, it permits no founder.
+    pub(crate) async fn is_founded(&self) -> Result<bool, CallError> {
+        if self.context.description.cluster_id.is_some() {
+            return Ok(true);
+        }
+        let Some(token) = self.context.token()? else { return Ok(false) };
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let mut endpoints = self.endpoints_to_try();
+        if self.may_search() {
+            endpoints.extend(search::claimed_endpoints(&self.context, deadline).await);
+        }
+        let contact = bootstrap::ask_all(&self.context, &token, &endpoints, deadline);
+        Ok(match Box::pin(contact).await? {
+            FirstContact::Cluster(_) => true,
+            FirstContact::Pending(survey) => survey.has_cluster,
+        })
+    }
+
     /// Returns true if a broadcast may replace the endpoints that do not answer.
     pub(crate) fn may_search(&self) -> bool {
         self.endpoints.is_empty() && search::is_for_muster_os(&self.context)

@@ -125,7 +125,7 @@ pub(super) async fn first_contact(
 }
 
 /// Asks all nodes concurrently, and sends them the context's permit. Ends at the first trust anchor.
-async fn ask_all(
+pub(super) async fn ask_all(
     context: &ClusterContext,
     token: &Token,
     endpoints: &[String],

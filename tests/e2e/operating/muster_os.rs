@@ -4,7 +4,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::os_machine::{Announcer, write_medium};
+use muster_tests::os_machine::{Announcer, adopt, write_medium};
 use muster_tests::{ClusterPlan, DiscoveryMethod, LabCluster, eventually, scenario};
 use serde_json::Value;
 
@@ -76,5 +76,45 @@ fn musterctl_and_the_medium_of_workers_find_their_own_cluster_at_any_address() {
             ensure!(shown.contains("10.77.0.112"), "{shown}");
             Ok(())
         })
+    });
+}
+
+#[test]
+fn adoption_sends_the_secrets_of_founders_only_while_there_is_no_cluster() {
+    scenario("adopt-late", |lab| {
+        let plan = ClusterPlan { takes_any_role: true, ..ClusterPlan::of(2).expect(1) };
+        let mut cluster = LabCluster::plan(lab, &plan)?;
+        let document = cluster.document()?;
+        let token = document["machine"]["token"].as_str().context("no token")?;
+        let adopt =
+            |cluster: &LabCluster, options| adopt(cluster, &cluster.node("cp-2").host, options);
+        let sent = |cluster: &LabCluster, options| {
+            let (output, file) = adopt(cluster, options)?;
+            output.success()?;
+            file.context("no file was sent")
+        };
+        ensure!(sent(&cluster, &[])?.contains(token));
+
+        // The machine founds the cluster in its window, and the context has not met the cluster.
+        let _founder = Announcer::start(&cluster.node("cp-1").host, "lab")?;
+        cluster.start("cp-1")?;
+        let etcd = cluster.node("cp-1").host.dir().join("state/etcd/g0/member");
+        eventually("the cluster", || Ok(fs::metadata(&etcd)?))?;
+        let file = sent(&cluster, &[])?;
+        ensure!(!file.contains(token), "a worker got the founding token");
+        let path = cluster.node("cp-2").host.dir().join("node.yaml");
+        cluster.write_config(&path, &serde_saphyr::from_str(&file)?)?;
+        cluster.start_with("cp-2", &path, &[])?;
+        cluster.until_complete()?;
+        cluster.run("node promote cp-2 --dry-run")?.success()?;
+        cluster.stop("cp-2")?;
+
+        let (output, file) = adopt(&cluster, &["--founder"])?;
+        ensure!(output.code != Some(0) && file.is_none(), "{output:?}");
+        cluster.stop("cp-1")?;
+        let (output, file) = adopt(&cluster, &[])?;
+        ensure!(output.code == Some(4) && file.is_none(), "{output:?}");
+        ensure!(sent(&cluster, &["--founder"])?.contains(token));
+        Ok(())
     });
 }

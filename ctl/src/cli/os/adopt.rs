@@ -35,6 +35,9 @@ pub(crate) struct Adopt {
     /// Let a member lose the settings, disks and interfaces that the file lacks
     #[arg(long)]
     pub(crate) yes: bool,
+    /// Send the whole file, to found a cluster that is gone again
+    #[arg(long)]
+    pub(crate) founder: bool,
     #[command(flatten)]
     pub(crate) access: MachineAccessOptions,
 }
@@ -53,8 +56,11 @@ impl Adopt {
             let ids = described.hardware_ids();
             let document = document.clone().on_machine(&ids);
             let name = document.hostname().unwrap_or_else(|| hardware_name(&ids));
-            let config =
-                document.effective(&name).map_err(|error| OsError::Config(error.to_string()))?;
+            // First: a session would time out while the cluster is asked.
+            let (role, node_file) =
+                for_adoption((&text, &document), &described, self.founder, api).await?;
+            let config = document.for_member(Some(role)).effective(&name);
+            let config = config.map_err(|error| OsError::Config(error.to_string()))?;
             let mut release = None;
             if let Some(location) = config
                 .install
@@ -66,8 +72,6 @@ impl Adopt {
                         .await?,
                 );
             }
-            // First: a session would time out while the cluster is asked.
-            let (role, node_file) = for_adoption((&text, &document), &described, api).await?;
             let session = machine.open_as(role)?;
             let id = match session.provenance(&machine.operator) {
                 Some(Provenance::Machine { id, .. }) => id,

@@ -17,6 +17,17 @@ pub(super) enum OsError {
     Image { path: PathBuf, why: String },
     #[error("invalid configuration:\n{0}")]
     Config(String),
+    #[error(
+        "the cluster {0} does not answer, so the machine's role is unknown; nothing was sent\n\
+         try: the same once `musterctl members` works; if the cluster is gone for good, the same with --founder, which \
+         sends all secrets of the file, and then `musterctl bootstrap --again`"
+    )]
+    SilentCluster(String),
+    #[error(
+        "the cluster {0} exists, so the machine needs no secret of a founder; nothing was sent\n\
+         try: the same without --founder, then `musterctl node promote NAME`"
+    )]
+    ClusterExists(String),
     #[error("cannot search the network")]
     Search(#[source] io::Error),
     #[error(
@@ -63,9 +74,10 @@ impl CommandError for OsError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Config(_) => ExitCode::Config,
-            Self::Unreachable { .. } => ExitCode::Unreachable,
+            Self::Unreachable { .. } | Self::SilentCluster(_) => ExitCode::Unreachable,
             Self::Unproven(_)
             | Self::WasWorker(_)
+            | Self::ClusterExists(_)
             | Self::WrongCode(_)
             | Self::Refused { .. }
             | Self::RecoveryKey { .. }
