@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The files of a release, below dist/: the packages and Muster OS. Needs root. It runs deploy/package.sh in two clones
 # at different paths, and fails unless the results are equal and free of this machine's paths. deploy/os/build.sh then
-# builds Muster OS from the same programs.
+# builds Muster OS from the same programs. Nothing is built while tests/advisories.sh fails for that commit.
 #
 #   deploy/release.sh VERSION [REF [OPTION]...]
 #
@@ -49,10 +49,14 @@ unset MUSTER_BIN SOURCE_DATE_EPOCH
 # Both clones take the node image's Debian packages from one download.
 mkdir "$work/image"
 
-# Packages the commit in a new clone at $1.
-package() {
+clone() {
   git clone --quiet --no-checkout . "$1"
   git -C "$1" checkout --quiet --detach "$commit"
+}
+
+# Packages the commit in a new clone at $1.
+package() {
+  clone "$1"
   [[ $(sed -n 's/^version = "\(.*\)"/\1/p' "$1/Cargo.toml" | head -n 1) == "$version" ]] ||
     fail "Cargo.toml of $ref is not of version $version"
   mkdir "$1/dist" "$1/target"
@@ -67,6 +71,9 @@ package() {
   "$1/deploy/package.sh" "${package_options[@]}"
 }
 
+clone "$work/advisories"
+[[ ! ${MUSTER_ADVISORY_DB-} ]] || MUSTER_ADVISORY_DB=$(realpath -- "$MUSTER_ADVISORY_DB")
+step 'advisories' "$work/advisories/tests/advisories.sh"
 step "build, first of two" package "$work/a"
 step "build, second of two" package "$work/another/clone"
 # A signature of the release file has a random part, so its manifest is compared, which has the digests of the rest.

@@ -17,7 +17,6 @@ format_check
 shell_check
 step 'clippy' cargo clippy --locked --workspace --all-targets -- -D warnings
 step 'rustdoc' cargo doc --locked --workspace --no-deps --document-private-items --quiet
-advisories
 # The whole workspace at once, as everything else builds it: a part of it would choose other features of
 # the dependencies and build them again.
 step 'build' cargo build --locked --workspace --all-targets

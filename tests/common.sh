@@ -32,8 +32,6 @@ shell_check() {
   step 'shellcheck' shellcheck --external-sources "${scripts[@]}"
 }
 
-advisories() { step 'advisories' tests/advisories.sh --if-reachable; }
-
 # Runs a command with its temporary files in memory. Otherwise all nodes of all tests share one disk, whose stalls
 # cause elections and errors that no test asked for. Tests of disks make their own file systems.
 # /dev/shm is private too: libfaketime leaves files there for each process that is killed.

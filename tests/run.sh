@@ -99,7 +99,6 @@ lint() {
   deploy/prerequisites.sh shellcheck
   format_check
   shell_check
-  advisories
 }
 
 check_coverage() {

@@ -126,7 +126,6 @@ check() {
   if grep -q '^running 0 tests' "$log" && ! grep -q '^running [1-9]' "$log"; then
     result='RAN NO TEST' status=1
   fi
-  ! grep -q '^ADVISORIES NOT CHECKED' "$log" || result='NOT CHECKED'
   results+=("$result in $((SECONDS - from)) s: $1")
   echo "== ${results[-1]}"
 }
@@ -145,7 +144,6 @@ cargo build --locked --workspace --all-targets --quiet
 tests/other-versions.sh
 results=() status=0
 for part; do "part_$part"; done
-part=advisories check 'advisories' tests/advisories.sh --if-reachable
 echo
 printf 'soak: %s\n' "${results[@]}"
 exit "$status"

@@ -22,8 +22,8 @@ script() { suite "$@" && commands[$1]=$5; }
 # Prints the filter for a binary of tests/e2e, or for its tests whose names begin with a pattern.
 e2e() { echo "(binary_id(=muster-tests::$1)${2:+ & test(/^$2/)})"; }
 
-script lint source '' 'format, shellcheck, advisories' lint
-tests structure source '' 'layers, import cycles, links, the .proto contract' 'binary_id(=muster-structure::structure)'
+script lint source '' 'format, shellcheck' lint
+tests structure source '' 'layers, import cycles, links, licences, the .proto contract' 'binary_id(=muster-structure::structure)'
 tests floods alone 'lab' 'a bounded flood of both ports' "$(e2e security floods::)"
 tests large alone 'lab newer_etcd' 'a member joins an etcd of 2 GiB' "$(e2e etcd large_member::)"
 tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients last_release' 'real Kubernetes: workloads, drains, restore' \
@@ -71,4 +71,4 @@ gate=(lint structure demo demo-kubernetes smoke coverage unit)
 # Parts of other suites. `--all` leaves them out.
 selections=(smoke promises)
 # The scripts in tests/ that neither a suite nor soak.sh has to run.
-not_tests=(bench check common mirror other-versions python-client run soak suites vm)
+not_tests=(advisories bench check common mirror other-versions python-client run soak suites vm)

@@ -1,4 +1,4 @@
-# Every suite, those of Muster OS included. This workflow has never run; actionlint accepts it.
+# Every suite, those of Muster OS included, and the advisories. This workflow has never run; actionlint accepts it.
 # A hosted runner may lack the time or the disk space for all suites. Name a runner of your own in `runs-on` then.
 name: nightly
 on:
@@ -8,6 +8,17 @@ on:
 permissions:
   contents: read
 jobs:
+  # A job of its own, so that a new advisory hides no result of a test.
+  advisories:
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1-bookworm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: tests/advisories.sh
   all:
     runs-on: ubuntu-24.04
     # The scripts install Debian packages. The lab makes namespaces, mounts and cgroups, so it needs the privileges.

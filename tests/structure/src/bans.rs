@@ -1,5 +1,5 @@
 //! The section `[bans]` of `deny.toml`: banned crates, libraries that belong to some crates, and wildcard
-//! versions. cargo-deny checks the same, but runs only where the advisory database is reachable.
+//! versions. cargo-deny checks the same, but runs only at night and before a release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
