@@ -42,6 +42,8 @@ case "${1:-}" in
 esac
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
+# shellcheck source=deploy/show.sh
+. deploy/show.sh
 
 [[ $docker$os ]] || deploy/prerequisites.sh etcd-server etcd-client
 if [[ ${MUSTER_BIN:-} ]]; then
@@ -108,7 +110,7 @@ release() {
   mkdir "$releases/$1"
   cp "$2" "$releases/$1/musterd"
   "$muster" release build "$releases/$1" "$releases/$1.release" --release-version "$1" \
-    --feature-level "$("$bin/musterd" --version | sed -n 's/^feature level //p')" --upgrade-from 0.2.0
+    --feature-level "$("$bin/musterd" --version | sed -n 's/^feature level //p')" --upgrade-from "$installed"
   "$muster" release sign "$releases/$1.release" --key "$releases/key"
   "$muster" release import "$releases/$1.release"
 }
@@ -127,6 +129,8 @@ write_load() {
 
 if [[ $upgrade ]]; then
   releases=$(mktemp -d)
+  installed=$("$bin/musterd" -V | cut -d ' ' -f 2)
+  broken=$(later_version "$installed" 1) good=$(later_version "$installed" 2)
   say 'a key for releases, which the cluster trusts from now on (musterctl release keygen, config apply)'
   key=$("$muster" release keygen "$releases/key")
   echo "cluster: {releases: {keys: [$key]}}" >"$releases/config.yaml"
@@ -136,16 +140,16 @@ if [[ $upgrade ]]; then
   writer=$!
 
   say 'a release that does not start: the first node returns to its old one, the others are not touched'
-  release 0.3.0 /bin/false
-  if "$muster" upgrade --release 0.3.0 --settle 2s --watch; then
+  release "$broken" /bin/false
+  if "$muster" upgrade --release "$broken" --settle 2s --watch; then
     echo 'demo.sh: a broken release was accepted' >&2
     exit 1
   fi
   "$muster" rollout abort
 
   say 'a good release reaches every node, one after the other'
-  release 0.4.0 "$bin/musterd"
-  "$muster" upgrade --release 0.4.0 --settle 2s --watch
+  release "$good" "$bin/musterd"
+  "$muster" upgrade --release "$good" --settle 2s --watch
   touch "$releases/stop"
   wait "$writer" || { echo 'demo.sh: a write to etcd failed twice during the upgrades' >&2; exit 1; }
   written=$(<"$releases/written") kept=$(etcdctl del --prefix load/)

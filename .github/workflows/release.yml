@@ -26,7 +26,7 @@ jobs:
           KEY: ${{ vars.RELEASE_PUBLIC_KEY }}
         run: |
           printf 'untrusted comment: Muster\n%s\n' "${KEY:?set the variable RELEASE_PUBLIC_KEY}" >"$RUNNER_TEMP/release.key.pub"
-      - run: deploy/release.sh "${GITHUB_REF_NAME#v}" "$GITHUB_REF_NAME" --kubernetes stable --copy-kubernetes --key "$RUNNER_TEMP/release.key"
+      - run: deploy/release.sh "${GITHUB_REF_NAME#v}" "$GITHUB_REF_NAME" --kubernetes stable --key "$RUNNER_TEMP/release.key"
       - uses: actions/upload-artifact@v4
         with:
           name: dist

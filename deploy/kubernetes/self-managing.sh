@@ -47,10 +47,13 @@ ends_as() { await has_status "$@" && show kubectl get musterconfig; }
 
 pod_limits() { kubectl get nodes -o json | jq -r '[.items[].status.capacity.pods] | unique | join(" ")'; }
 
+installed=$(musterd -V | cut -d ' ' -f 2)
+foreign=$(later_version "$installed" 1) good=$(later_version "$installed" 2)
+
 # Builds a release of this musterd, signs it with this key, and pushes it. Prints its reference.
 publish() {
   mkdir "$home/$1" && cp "$bin/musterd" "$home/$1"
-  musterctl release build "$home/$1" "$home/$1.release" --release-version "$1" --upgrade-from 0.2.0 \
+  musterctl release build "$home/$1" "$home/$1.release" --release-version "$1" --upgrade-from "$installed" \
     --feature-level "$(musterd --version | sed -n 's/^feature level //p')" >&2
   musterctl release sign "$home/$1.release" --key "$2" >&2
   echo "$address:5000/muster:$1@$(musterctl release push "$home/$1.release" --to "$address:5000/muster:$1" --plain-http -o json | jq -r .digest)"
@@ -102,18 +105,18 @@ address=$(ip -json route get "$(musterctl cluster show -o json | jq -r '.nodes[0
 echo "{version: 0.1, storage: {filesystem: {rootdirectory: $home/registry}}, http: {addr: '$address:5000'}}" >"$home/registry.yaml"
 start_registry
 musterctl release keygen "$home/other-key" >/dev/null
-apply '{maxPods: 150}' "$(publish 0.3.0 "$home/other-key")"
+apply '{maxPods: 150}' "$(publish "$foreign" "$home/other-key")"
 ends_as Failed cluster.releases.keys
 
 say 'the leader waits for a registry that is down, and then installs the release'
-release=$(publish 0.4.0 "$home/key")
+release=$(publish "$good" "$home/key")
 kill "$registry"
 wait "$registry" || true
 apply '{maxPods: 150}' "$release"
 ends_as Progressing 'cannot reach the registry'
 start_registry
 show kubectl wait --for=condition=Ready --timeout=10m musterconfig/cluster
-is 0.4.0 jq -r '[.members[].release] | unique | join(" ")' <(musterctl members -o json) || fail 'a node lacks the release'
+is "$good" jq -r '[.members[].release] | unique | join(" ")' <(musterctl members -o json) || fail 'a node lacks the release'
 
 dead=$(members '.raft.role == "leader"')
 say "a power cut of $dead: after the grace period, $standby takes its place"

@@ -10,7 +10,8 @@ bin=$1 secure=''
 shift
 [[ ${1:-} != --secure ]] || { secure=$1 && shift; }
 check=${1:-} name=demo options=() images=$PWD/target/os-demo
-first=0.2.0+os.1 good=0.2.0+os.2 broken=0.2.0+os.3
+version=$("$bin/musterd" -V | cut -d ' ' -f 2)
+first=$version+os.1 good=$version+os.2 broken=$version+os.3
 export PATH=$bin:$PATH
 # shellcheck source=deploy/show.sh
 . deploy/show.sh

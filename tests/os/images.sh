@@ -36,7 +36,8 @@ released() {
     install -D -t "$programs" target/previous/emulation/{musterd,muster-init,muster-os,muster-initrd} target/previous/debug/musterctl
   fi
   mkdir -p "$source/target" && ln -sfn "$PWD/target/os" "$source/target/os"
-  MUSTER_BIN=$programs step "the image $1" "$source/deploy/os/build.sh" --out "$to.new" --version 0.1.0+os.1 \
+  MUSTER_BIN=$programs step "the image $1" "$source/deploy/os/build.sh" --out "$to.new" \
+    --version "$("$programs/musterd" -V | sed 's/.* //; s/+.*//')+os.1" \
     --emulation --unsigned --formats iso --drivers virtio --no-kubernetes "${@:2}" >/dev/null
   mv "$to.new" "$to"
 }

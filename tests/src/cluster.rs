@@ -265,7 +265,7 @@ impl LabCluster {
         self.write_config(&self.config, &document)
     }
 
-    /// Takes the bootstrap window out of a file, as the last release does not know it.
+    /// Takes the bootstrap window out of a file, as 20faab8c does not know it.
     fn remove_window(&self, path: &std::path::Path) -> Result<()> {
         let mut document: Value = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
         let cluster = document["cluster"].as_object_mut().context("no section cluster")?;
@@ -326,7 +326,7 @@ impl LabCluster {
         more: &[&str],
     ) -> Result<()> {
         let node = self.node(name);
-        if matches!(node.version, DaemonVersion::Previous | DaemonVersion::Second) {
+        if node.version == DaemonVersion::Second {
             self.remove_window(config)?;
         }
         let plain = |program: PathBuf| match &self.machines {

@@ -1,4 +1,4 @@
-//! Releases for a cluster in the lab.
+//! Releases for a cluster in the lab. Tests call theirs 9.x.y, which stays newer than the programs under test.
 
 use std::fs::{self, File};
 use std::io::Read as _;

@@ -22,9 +22,9 @@ pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let lab = Lab::new()?;
     let mut cluster = LabCluster::plan(&lab, &ClusterPlan::of(3))?;
     start_with_slots(&mut cluster)?;
-    import(&cluster, "0.3.0", &DaemonVersion::Current.musterd()?)?;
-    import(&cluster, "0.4.0", &DaemonVersion::Current.musterd()?)?;
-    import(&cluster, "0.5.0", Path::new("/bin/false"))?;
+    import(&cluster, "9.3.0", &DaemonVersion::Current.musterd()?)?;
+    import(&cluster, "9.4.0", &DaemonVersion::Current.musterd()?)?;
+    import(&cluster, "9.5.0", Path::new("/bin/false"))?;
     let mut minor = 3;
     compare(bench, &mut cluster, "musterctl upgrade", |cluster| {
         minor = 7 - minor;
@@ -53,7 +53,7 @@ pub(super) fn run(bench: &mut BenchRun) -> Result<()> {
     let overhead = Measurement::one(what, "s", (engine.mean() - bare.mean()) / 3.0, bare.len());
     bench.report.add(overhead.at_most(1.0, "1 s"));
     let start = Instant::now();
-    cluster.run("upgrade --release 0.5.0 --settle 1s --watch")?.failure(1)?;
+    cluster.run("upgrade --release 9.5.0 --settle 1s --watch")?.failure(1)?;
     let what = "a release that does not start: order to restored node and verdict";
     bench.report.add(Measurement::one((what, "musterd"), "s", start.elapsed().as_secs_f64(), 1));
     Ok(())

@@ -30,7 +30,7 @@ fn spread(bench: &mut BenchRun, size: u32, target: fn(f64) -> (f64, &'static str
     cluster.start_all()?;
     cluster.until_complete()?;
     trust_releases(&cluster)?;
-    let directory = cluster.operator.dir().join("0.3.0");
+    let directory = cluster.operator.dir().join("9.3.0");
     fs::create_dir(&directory)?;
     let mut random = File::open("/bin/false")?
         .chain(File::open("/dev/urandom")?)
@@ -56,7 +56,7 @@ fn from_peers(cluster: &LabCluster) -> Result<(f64, f64)> {
     let workers =
         workers.map(|host| Ok((host.dir().join("musterd.log"), pid_of(host, "musterd")?)));
     let mut workers = workers.collect::<Result<Vec<_>>>()?;
-    import(cluster, "0.3.0", Path::new("/bin/false"))?;
+    import(cluster, "9.3.0", Path::new("/bin/false"))?;
     let (start, mut memory) = (Instant::now(), 0.0_f64);
     // Each `release list` asks all nodes, which would take a share of the CPU.
     while !workers.is_empty() || cluster.run("release list -o json")?.success()?.contains("worker-")
@@ -85,7 +85,7 @@ fn from_one_server(
     httpd.args(["httpd", "-f", "-h"]).arg(cluster.operator.dir());
     let _httpd = server.spawn(httpd, "httpd")?;
     let fetch = format!(
-        "curl -fsS --noproxy '*' --retry 3 --retry-connrefused -o file http://{}/0.3.0.release && sync file && openssl sha256 file",
+        "curl -fsS --noproxy '*' --retry 3 --retry-connrefused -o file http://{}/9.3.0.release && sync file && openssl sha256 file",
         server.address()
     );
     let (before, start) = (lab.sent(&[server])?[0], Instant::now());

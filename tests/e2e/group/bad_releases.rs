@@ -4,6 +4,7 @@ use anyhow::{Context as _, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::releases::{import_script, start_with_slots, trust_releases};
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
+use muster_types::VERSION;
 
 #[test]
 fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
@@ -19,11 +20,13 @@ fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
         trust_releases(&cluster)?;
         // The next version applies this command wrongly.
         cluster.run("token create --role worker --description diverge")?.success()?;
-        import_script(&cluster, "0.3.0", "", DaemonVersion::Next)?;
-        let end = cluster.run("upgrade --release 0.3.0 --settle 1s --allow-outage --watch")?;
+        import_script(&cluster, "9.3.0", "", DaemonVersion::Next)?;
+        let end = cluster.run("upgrade --release 9.3.0 --settle 1s --allow-outage --watch")?;
         ensure!(
             end.code == Some(1)
-                && end.out.contains("it returned to 0.2.0: its replicated state differs"),
+                && end
+                    .out
+                    .contains(&format!("it returned to {VERSION}: its replicated state differs")),
             "{end:?}"
         );
         let status = cluster.run("rollout status")?.success()?;
@@ -39,8 +42,8 @@ fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
             "{} \"$@\"; code=$?; truncate -s 9 ../../membership.json; exit $code",
             musterd.display()
         );
-        import_script(&cluster, "0.4.0", &script, DaemonVersion::Current)?;
-        cluster.run("upgrade --release 0.4.0 --settle 1s --deadline 2s")?.success()?;
+        import_script(&cluster, "9.4.0", &script, DaemonVersion::Current)?;
+        cluster.run("upgrade --release 9.4.0 --settle 1s --deadline 2s")?.success()?;
         let (name, mut init) = eventually("a node to give up", || {
             let mut nodes = cluster.nodes.iter_mut();
             nodes
@@ -73,11 +76,11 @@ fn a_full_disk_refuses_the_plan_and_an_abort_rolls_back_what_a_check_has_refused
         let small = &mut cluster.node_mut("worker-2").host;
         let _disk = small.disk(&small.dir().join("state"), 64)?;
         start_with_slots(&mut cluster)?;
-        import_script(&cluster, "0.3.0", "", DaemonVersion::Current)?;
+        import_script(&cluster, "9.3.0", "", DaemonVersion::Current)?;
         import_script(&cluster, "0.2.0-rc.1", "", DaemonVersion::Current)?;
         let older = cluster.run("upgrade --release 0.2.0-rc.1")?.failure(1)?;
-        ensure!(older.contains("is older than 0.2.0"), "{older}");
-        let upgrade = "upgrade --release 0.3.0 --settle 1s";
+        ensure!(older.contains(&format!("is older than {VERSION}")), "{older}");
+        let upgrade = "upgrade --release 9.3.0 --settle 1s";
         cluster.until_shown(
             &format!("{upgrade} --dry-run"),
             "worker-2 cannot take part: the disk has",
@@ -92,10 +95,13 @@ fn a_full_disk_refuses_the_plan_and_an_abort_rolls_back_what_a_check_has_refused
             .run(&format!("{upgrade} -n worker-1 --check exec:errors --watch"))?
             .failure(1)?;
         ensure!(paused.contains("after worker-1 is disrupted"), "{paused}");
-        cluster.until_shown("status", "worker-1 runs 0.3.0 (slot a) on trial; starts left: 2")?;
+        cluster.until_shown("status", "worker-1 runs 9.3.0 (slot a) on trial; starts left: 2")?;
         cluster.run("rollout abort")?.success()?;
         let end = cluster.run("rollout status --watch")?;
-        ensure!(end.out.contains("it returned to 0.2.0: the check exec:errors"), "{end:?}");
+        ensure!(
+            end.out.contains(&format!("it returned to {VERSION}: the check exec:errors")),
+            "{end:?}"
+        );
         Ok(())
     });
 }

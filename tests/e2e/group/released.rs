@@ -244,7 +244,7 @@ fn the_last_release_is_upgraded_under_load_and_its_clients_keep_working() {
 }
 
 #[test]
-fn nodes_of_the_last_release_take_a_compressed_release_and_exchange_releases_with_new_nodes() {
+fn nodes_of_the_last_release_take_a_new_release_and_exchange_releases_with_new_nodes() {
     scenario("released-compression", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
         cluster.nodes.values_mut().for_each(|node| node.version = DaemonVersion::Previous);
@@ -255,12 +255,12 @@ fn nodes_of_the_last_release_take_a_compressed_release_and_exchange_releases_wit
             write_program(cluster, version, "musterd", 8 << 20)?;
             releases::build(cluster, version)
         };
-        spread(lab, &cluster, &build(&cluster, "0.3.0")?)?;
+        spread(lab, &cluster, &build(&cluster, "9.3.0")?)?;
 
         // The worker then fetches from a node of the other version, in each direction.
         for (versions, release) in [
-            ([DaemonVersion::Previous, DaemonVersion::Current], "0.3.1"),
-            ([DaemonVersion::Current, DaemonVersion::Previous], "0.3.2"),
+            ([DaemonVersion::Previous, DaemonVersion::Current], "9.3.1"),
+            ([DaemonVersion::Current, DaemonVersion::Previous], "9.3.2"),
         ] {
             for (name, version) in ["cp-1", "worker-1"].into_iter().zip(versions) {
                 cluster.stop(name)?;
@@ -271,12 +271,11 @@ fn nodes_of_the_last_release_take_a_compressed_release_and_exchange_releases_wit
             spread(lab, &cluster, &build(&cluster, release)?)?;
         }
 
-        // The released musterctl reads what a stock zstd makes of the file.
-        let file = build(&cluster, "0.3.3")?.display().to_string();
-        cluster.operator.script(&format!("zstd -dq {file} -o {file}.tar"))?;
-        let import = format!("release import {file}.tar");
+        // The released musterctl reads a file that this one has built.
+        let file = build(&cluster, "9.3.3")?.display().to_string();
+        let import = format!("release import {file}");
         ctl_of(&cluster, DaemonVersion::Previous, "cp-1", &import)?.success()?;
-        ensure!(cluster.run("release list")?.success()?.contains("0.3.3"));
+        ensure!(cluster.run("release list")?.success()?.contains("9.3.3"));
         eventually("the worker's copy", || all_are_complete(&cluster))
     });
 }

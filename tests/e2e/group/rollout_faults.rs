@@ -276,10 +276,10 @@ fn make(
 /// Runs one rollout with a fault in it.
 fn run_one(seed: u64, lab: &Lab, cluster: &mut LabCluster) -> Result<()> {
     let (case, before) = (Case::of(seed)?, common_release(cluster)?);
-    let target = if before == "0.3.0" { "0.4.0" } else { "0.3.0" };
+    let target = if before == "9.3.0" { "9.4.0" } else { "9.3.0" };
     let command = match case.kind {
         Kind::Upgrade => &format!("upgrade --release {target}"),
-        Kind::BrokenUpgrade => "upgrade --release 0.5.0 --retry-failed",
+        Kind::BrokenUpgrade => "upgrade --release 9.5.0 --retry-failed",
         Kind::Restart => "restart",
         Kind::RestartEtcd => "restart etcd",
     };
@@ -317,7 +317,7 @@ fn faults_during_a_rollout_neither_take_a_second_node_away_nor_lose_a_write() {
         scenario("rollout-faults", |lab| {
             let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
             start_with_slots(&mut cluster)?;
-            for (version, lines) in [("0.3.0", ""), ("0.4.0", ""), ("0.5.0", "exit 1")] {
+            for (version, lines) in [("9.3.0", ""), ("9.4.0", ""), ("9.5.0", "exit 1")] {
                 import_script(&cluster, version, lines, DaemonVersion::Current)?;
             }
             let clients = WorkloadClients::of(&cluster)?;

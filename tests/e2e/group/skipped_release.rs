@@ -66,8 +66,8 @@ fn its_state_opens_after_a_stop_of_all_nodes_with_a_paused_rollout_and_a_filled_
 fn a_rolling_upgrade_falls_back_and_names_the_two_ways_up() {
     scenario("skipped-release", |lab| {
         let cluster = old_cluster(lab, 0)?;
-        import_script(&cluster, "0.3.0", "", DaemonVersion::Current)?;
-        let end = cluster.run("upgrade --release 0.3.0 --settle 1s --watch")?;
+        import_script(&cluster, "9.3.0", "", DaemonVersion::Current)?;
+        let end = cluster.run("upgrade --release 9.3.0 --settle 1s --watch")?;
         let names_ways = end.out.contains("6b7d5842 first") && end.out.contains("stop all nodes");
         ensure!(end.code == Some(1) && names_ways, "{end:?}");
         until_all_run(&cluster, "+second")?;

@@ -13,6 +13,7 @@ use muster_tests::outages::OutageWatcher;
 use muster_tests::releases::{import, import_script, start_with_slots, trust_releases};
 use muster_tests::writers::BackgroundWriters;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, report, scenario, until};
+use muster_types::VERSION;
 use serde_json::Value;
 
 /// Returns the highest feature level that a control-plane node supports: the new program has one more.
@@ -21,8 +22,8 @@ fn newest_level(cluster: &LabCluster) -> Result<Value> {
 }
 
 fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &LabCluster) -> Result<()> {
-    import(cluster, "0.3.0", Path::new("/bin/false"))?;
-    let upgrade = "upgrade --release 0.3.0 --settle 1s --watch";
+    import(cluster, "9.3.0", Path::new("/bin/false"))?;
+    let upgrade = "upgrade --release 9.3.0 --settle 1s --watch";
     let stopped = cluster.run(upgrade)?.failure(1)?;
     ensure!(stopped.contains("the rollout is paused"), "{stopped}");
     let status = cluster.run("rollout status -o json")?.json()?;
@@ -36,7 +37,10 @@ fn a_program_that_ends_at_once_stops_the_rollout_and_is_denied(cluster: &LabClus
     ensure!(failed["failure"].as_str().is_some_and(|why| why.contains("returned to")), "{failed}");
     cluster.until_healthy()?;
     cluster.run("rollout abort")?.success()?;
-    cluster.until_shown("status", "runs 0.2.0 (slot installed) after a fallback from 0.3.0")?;
+    cluster.until_shown(
+        "status",
+        &format!("runs {VERSION} (slot installed) after a fallback from 9.3.0"),
+    )?;
     cluster.until_shown(&format!("{upgrade} --dry-run"), "add --retry-failed")
 }
 
@@ -49,13 +53,13 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
         let outages = OutageWatcher::watch(&cluster, &["cp-1", "cp-2", "cp-3"]);
 
         a_program_that_ends_at_once_stops_the_rollout_and_is_denied(&cluster)?;
-        import(&cluster, "0.4.0", &DaemonVersion::Next.musterd()?)?;
+        import(&cluster, "9.4.0", &DaemonVersion::Next.musterd()?)?;
         let writers = BackgroundWriters {
             pause: Duration::from_millis(200),
             timeout: Duration::from_secs(10),
         };
         let records = writers.during(&mut cluster, |cluster| {
-            cluster.run("upgrade --release 0.4.0 --settle 1s --canary 3 --watch")?.success()?;
+            cluster.run("upgrade --release 9.4.0 --settle 1s --canary 3 --watch")?.success()?;
             let refused = cluster.run("upgrade finish --yes")?.failure(1)?;
             ensure!(refused.contains("must be able to fall back"), "{refused}");
             cluster.run("rollout resume")?.success()?;
@@ -75,7 +79,7 @@ fn a_release_reaches_every_node_and_one_that_does_not_start_stops_at_the_first()
                 && levels["behind"].as_array().is_some_and(Vec::is_empty),
             "{levels}"
         );
-        cluster.ctl(&["release", "remove", "0.3.0"])?.success()?;
+        cluster.ctl(&["release", "remove", "9.3.0"])?.success()?;
 
         // The release stays after a power cut: the cluster has accepted it.
         cluster.kill("cp-1")?;
@@ -106,13 +110,13 @@ fn a_restart_waits_for_a_voter_that_fails_while_the_release_is_copied() {
     scenario("slow-copy", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         start_with_slots(&mut cluster)?;
-        import_script(&cluster, "0.3.0", "", DaemonVersion::Current)?;
+        import_script(&cluster, "9.3.0", "", DaemonVersion::Current)?;
         let slots = cluster.node("cp-3").host.dir().join("state/slots");
         // The copy waits for this lock.
         create_dir_all(&slots)?;
         let lock = File::create(slots.join("lock"))?;
         lock.lock()?;
-        cluster.run("upgrade --release 0.3.0 -n cp-3 --settle 1s")?.success()?;
+        cluster.run("upgrade --release 9.3.0 -n cp-3 --settle 1s")?.success()?;
         let log = cluster.node("cp-3").host.dir().join("musterd.log");
         eventually("the copy to begin", || {
             read_to_string(&log)?.find("copying the release").context("it is not in the log")
@@ -126,7 +130,7 @@ fn a_restart_waits_for_a_voter_that_fails_while_the_release_is_copied() {
         cluster.until_shown("rollout status", "it was not disrupted")?;
         cluster.start("cp-2")?;
         cluster.until_complete()?;
-        cluster.run("upgrade --release 0.3.0 -n cp-3 --settle 1s --watch")?.success().map(drop)
+        cluster.run("upgrade --release 9.3.0 -n cp-3 --settle 1s --watch")?.success().map(drop)
     });
 }
 
@@ -137,11 +141,11 @@ fn a_release_that_hangs_on_one_node_is_rolled_back_there_only() {
         start_with_slots(&mut cluster)?;
         let fault = cluster.operator.dir().join("fault");
         let script = format!("case $0 in */worker-1/*) . {} ;; esac", fault.display());
-        import_script(&cluster, "0.3.0", &script, DaemonVersion::Current)?;
+        import_script(&cluster, "9.3.0", &script, DaemonVersion::Current)?;
         cluster.write_hook("fault", "exec sleep 600")?;
 
         let options = "--settle 1s --deadline 20s --allow-outage --order cp-1,worker-1,worker-2";
-        cluster.run(&format!("upgrade --release 0.3.0 {options}"))?.success()?;
+        cluster.run(&format!("upgrade --release 9.3.0 {options}"))?.success()?;
         eventually("the fallback of worker-1", || {
             let status = cluster.run("rollout status -o json")?.json()?;
             let nodes = &status["rollout"]["nodes"];
@@ -166,14 +170,14 @@ fn a_release_that_dies_after_30_seconds_is_rolled_back_with_the_default_options(
         start_with_slots(&mut cluster)?;
         import_script(
             &cluster,
-            "0.3.0",
+            "9.3.0",
             "timeout 30 tail --pid $$ -f /dev/null || kill -KILL $$ &",
             DaemonVersion::Current,
         )?;
-        cluster.run("upgrade --release 0.3.0 --allow-outage")?.success()?;
+        cluster.run("upgrade --release 9.3.0 --allow-outage")?.success()?;
         cluster.until_shown(
             "status",
-            "cp-1 runs 0.2.0 (slot installed) after a fallback from 0.3.0",
+            &format!("cp-1 runs {VERSION} (slot installed) after a fallback from 9.3.0"),
         )?;
         let status = cluster.run("status")?;
         ensure!(
@@ -204,10 +208,10 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
             cluster.run(&format!("upgrade --release {version} --settle 1s --allow-outage --watch"))
         };
 
-        add_etcd(&cluster, "0.3.0", "echo etcd Version: 3.6.0")?;
-        import(&cluster, "0.3.0", Path::new("/bin/false"))?;
-        cluster.until_shown("upgrade --release 0.3.0 --dry-run", "may skip no minor version")?;
-        let refused = upgrade("0.3.0")?.failure(1)?;
+        add_etcd(&cluster, "9.3.0", "echo etcd Version: 3.6.0")?;
+        import(&cluster, "9.3.0", Path::new("/bin/false"))?;
+        cluster.until_shown("upgrade --release 9.3.0 --dry-run", "may skip no minor version")?;
+        let refused = upgrade("9.3.0")?.failure(1)?;
         ensure!(refused.contains("may skip no minor version"), "{refused}");
         ensure!(!cluster.run("audit")?.success()?.contains("disrupt-node"), "a node was touched");
         ensure!(
@@ -215,19 +219,19 @@ fn a_release_brings_its_etcd_unless_that_skips_a_minor_version_or_goes_back() {
             "a rollout is left"
         );
 
-        add_etcd(&cluster, "0.4.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
-        import(&cluster, "0.4.0", &DaemonVersion::Current.musterd()?)?;
-        let plan = cluster.run("upgrade --release 0.4.0 --dry-run -o json")?.json()?;
+        add_etcd(&cluster, "9.4.0", &format!("exec {} \"$@\"", newer_etcd()?.display()))?;
+        import(&cluster, "9.4.0", &DaemonVersion::Current.musterd()?)?;
+        let plan = cluster.run("upgrade --release 9.4.0 --dry-run -o json")?.json()?;
         let etcd = &plan["changes"][1];
         let moves = |field: &Value, minor| field.as_str().is_some_and(|it| it.starts_with(minor));
         ensure!(moves(&etcd["from"][0], "3.4.") && moves(&etcd["to"], "3.5."), "{plan}");
         ensure!(etcd["irreversible"] == true, "{plan}");
-        upgrade("0.4.0")?.failure(2)?;
-        cluster.run("release remove 0.4.0")?.success()?;
-        let file = cluster.operator.dir().join("0.4.0.release");
+        upgrade("9.4.0")?.failure(2)?;
+        cluster.run("release remove 9.4.0")?.success()?;
+        let file = cluster.operator.dir().join("9.4.0.release");
         let image = format!("upgrade --image {} --settle 1s --allow-outage", file.display());
         cluster.run(&image)?.failure(2)?;
-        ensure!(!cluster.run("release list")?.success()?.contains("0.4.0"), "it was imported");
+        ensure!(!cluster.run("release list")?.success()?.contains("9.4.0"), "it was imported");
         ensure!(cluster.run("rollout status -o json")?.json()?["rollout"].is_null(), "it began");
         cluster.run(&format!("{image} --yes"))?.success()?;
         let status = cluster.run("etcd status")?.success()?;

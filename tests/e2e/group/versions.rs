@@ -3,6 +3,7 @@
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use muster_messages::operator::FinishUpgradeRequest;
+use muster_state::feature_level::SUPPORTED;
 use muster_tests::checker::clients::WorkloadClients;
 use muster_tests::checker::{invariants, run};
 use muster_tests::cluster::HEALTHY;
@@ -17,6 +18,10 @@ use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
 use super::failures::leader;
+
+/// The highest feature level of this version, and that of the synthetic next one.
+const LEVEL: u32 = SUPPORTED.0 as u32;
+const NEXT_LEVEL: u32 = LEVEL + 1;
 
 /// Everyday commands of `musterctl`, each with a text of its output.
 const EVERYDAY: [(&str, &str); 14] = [
@@ -203,12 +208,12 @@ fn a_rollout_upgrades_an_installation_of_the_previous_version_and_another_return
         start_with_slots(&mut cluster)?;
         let upgrade = Upgrade { clients: WorkloadClients::of(&cluster)?, cluster };
         let cluster = &upgrade.cluster;
-        // The previous version knows none of these.
+        // The previous version must install these too.
         for name in ["muster-init", "etcdutl", "runc", "catatonit"] {
-            cluster.write_hook(&format!("0.3.0/{name}"), "exit 1")?;
+            cluster.write_hook(&format!("9.3.0/{name}"), "exit 1")?;
         }
         for (release, version) in
-            [("0.3.0", DaemonVersion::Current), ("0.2.1", DaemonVersion::Previous)]
+            [("9.3.0", DaemonVersion::Current), ("9.2.1", DaemonVersion::Previous)]
         {
             import_script(cluster, release, "", version)?;
             cluster.run(&format!("upgrade --release {release} --settle 1s --watch"))?.success()?;
@@ -267,7 +272,8 @@ impl Upgrade {
         self.cluster.ctl_at(newer, &revoke)?.success()?;
         // To revoke it again is the command to delete it.
         let refused = self.cluster.ctl_at(newer, &revoke)?.failure(1)?;
-        ensure!(refused.contains("needs feature level 7 and the cluster uses 6"), "{refused}");
+        let levels = format!("needs feature level {NEXT_LEVEL} and the cluster uses {LEVEL}");
+        ensure!(refused.contains(&levels), "{refused}");
         ensure!(refused.contains("musterctl upgrade finish"), "{refused}");
         Ok(id.to_owned())
     }
@@ -288,7 +294,7 @@ fn features_of_a_newer_version_wait_until_all_nodes_have_it_and_then_none_return
         let revoked = upgrade.assert_not_enabled(newer)?;
         let refused = upgrade.cluster.ctl(&["upgrade", "finish", "--yes"])?.failure(1)?;
         ensure!(refused.contains(&format!("needs a newer musterd on {older}")), "{refused}");
-        let unconfirmed = finish_with(&upgrade.cluster, 6)?.unwrap_or_default();
+        let unconfirmed = finish_with(&upgrade.cluster, LEVEL)?.unwrap_or_default();
         ensure!(unconfirmed.contains("needs a newer musterd"), "{unconfirmed}");
 
         upgrade.install(older, DaemonVersion::Next)?;
@@ -332,10 +338,10 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         cluster.start_all()?;
         cluster.until_shown("version", "musterctl upgrade finish")?;
         // The bug: if the last node reported its version just before the call, the level rose without a question.
-        let refusal = finish_with(&cluster, 6)?.context("level 7 was enabled unconfirmed")?;
+        let refusal = finish_with(&cluster, LEVEL)?.context("the level rose unconfirmed")?;
         ensure!(refusal.contains("was not confirmed"), "{refusal}");
         cluster.kill("cp-3")?;
-        let refusal = finish_with(&cluster, 7)?;
+        let refusal = finish_with(&cluster, NEXT_LEVEL)?;
         ensure!(refusal.is_none(), "{refusal:?}");
         let patch = ["config", "patch", "-p", "machine: {nodeLabels: {later: entry}}"];
         eventually("a later entry", || cluster.ctl_at("cp-1", &patch)?.success())?;
@@ -356,8 +362,8 @@ fn an_older_node_that_has_missed_the_raise_names_the_version_to_install() {
         let mut process = cluster.node_mut("cp-3").process.take().context("it was started")?;
         let status = process.wait_exit(HEALTHY)?;
         let log = std::fs::read_to_string(process.log())?;
-        let reason = "this node cannot join: the cluster uses feature level 7";
-        ensure!(status.code() == Some(78) && log.contains(reason), "{status}: {log}");
+        let reason = format!("this node cannot join: the cluster uses feature level {NEXT_LEVEL}");
+        ensure!(status.code() == Some(78) && log.contains(&reason), "{status}: {log}");
         Ok(())
     });
 }

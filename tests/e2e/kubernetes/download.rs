@@ -69,8 +69,8 @@ fn one_command_brings_the_next_minor_version_and_a_release_of_muster_leaves_it()
         until_nodes_report(&kubectl, next)?;
         kubectl.until_served()?;
 
-        import_script(&cluster, "0.4.0", "", DaemonVersion::default())?;
-        cluster.run(&format!("upgrade --release 0.4.0 --watch {QUICKLY}"))?.success()?;
+        import_script(&cluster, "9.4.0", "", DaemonVersion::default())?;
+        cluster.run(&format!("upgrade --release 9.4.0 --watch {QUICKLY}"))?.success()?;
         until_minors(&cluster, [&[next]; 3])?;
 
         cluster.start("worker-2")?;
@@ -79,7 +79,7 @@ fn one_command_brings_the_next_minor_version_and_a_release_of_muster_leaves_it()
         eventually("the new node to have both releases", || {
             let status = cluster.run("status -n worker-2 -o json")?.json()?;
             let boot = &status["nodes"][0]["boot"];
-            ensure!(boot["release"] == "0.4.0" && boot["attemptsLeft"].is_null(), "{boot}");
+            ensure!(boot["release"] == "9.4.0" && boot["attemptsLeft"].is_null(), "{boot}");
             cluster.run("restart --dry-run --allow-outage")?.success().map(drop)
         })?;
         until_minors(&cluster, [&[next]; 3])?;

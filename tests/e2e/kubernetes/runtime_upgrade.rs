@@ -43,13 +43,13 @@ fn a_release_replaces_the_runtime_and_its_shims_outlive_their_slot() {
                 "cd \"$OLDPWD\"\n: >{}\nexec {PROGRAMS}/{name} \"$@\"",
                 mark(name).display()
             );
-            cluster.write_hook(&format!("0.3.0/{name}"), &script)?;
+            cluster.write_hook(&format!("9.3.0/{name}"), &script)?;
         }
-        fs::copy(prepared().join(SHIM), cluster.operator.dir().join("0.3.0").join(SHIM))?;
-        import_script(&cluster, "0.3.0", "", DaemonVersion::Current)?;
+        fs::copy(prepared().join(SHIM), cluster.operator.dir().join("9.3.0").join(SHIM))?;
+        import_script(&cluster, "9.3.0", "", DaemonVersion::Current)?;
 
         let before = containers()?;
-        cluster.run(&format!("upgrade --release 0.3.0 {OPTIONS}"))?.success()?;
+        cluster.run(&format!("upgrade --release 9.3.0 {OPTIONS}"))?.success()?;
         kubectl.until_served()?;
         ensure!(containers()? == before, "the upgrade has restarted a container");
         ensure!(mark("containerd").exists() && mark("runc").exists(), "the installed ones run");

@@ -131,13 +131,13 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         let next = present + 1;
         let is_relabelled = real.is_none();
         let upgrade = format!("upgrade --kubernetes 1.{next} --settle 2s --watch");
-        images::add_to_release(&cluster, "0.3.0")?;
+        images::add_to_release(&cluster, "9.3.0")?;
         if let Some(programs) = real {
             for name in NAMES {
-                let to = cluster.operator.dir().join("0.3.0").join(name);
+                let to = cluster.operator.dir().join("9.3.0").join(name);
                 std::os::unix::fs::symlink(Path::new(&programs).join(name), to)?;
             }
-            import_script(&cluster, "0.3.0", "", DaemonVersion::default())?;
+            import_script(&cluster, "9.3.0", "", DaemonVersion::default())?;
         } else {
             wrong_plans_are_refused(&cluster, next)?;
         }
@@ -149,15 +149,15 @@ fn a_release_brings_the_next_minor_version_and_its_programs_stay() {
         // Newer versions serve no API by default that the next two remove.
         if present == 20 && is_relabelled {
             kubectl.run("get ingresses.v1beta1.extensions")?.success()?;
-            let plan = "upgrade --release 0.3.1 --allow-outage --dry-run";
+            let plan = "upgrade --release 9.3.1 --allow-outage --dry-run";
             cluster.until_shown(plan, "1.22 no longer has extensions/v1beta1 ingresses")?;
         }
 
         if is_relabelled {
             a_flag_of_the_next_version_prevents_a_rollback(&cluster)?;
         }
-        import_script(&cluster, "0.4.0", "", DaemonVersion::default())?;
-        ensure_refused(&cluster, "--release 0.4.0", "the release has no Kubernetes")?;
+        import_script(&cluster, "9.4.0", "", DaemonVersion::default())?;
+        ensure_refused(&cluster, "--release 9.4.0", "the release has no Kubernetes")?;
         // Each trial lasts more than a minute, so only tests/soak.sh adds them.
         if std::env::var_os("MUSTER_FALLBACK").is_some() {
             if is_relabelled {
@@ -253,11 +253,11 @@ fn a_rollback_has_stages(cluster: &LabCluster, next: u32) -> Result<()> {
 
 /// A worker returns to its former release. A control-plane node keeps the units of the earlier stages.
 fn a_broken_kubelet_is_undone(cluster: &LabCluster, minor: u32) -> Result<()> {
-    cluster.run("release remove 0.4.0")?.success()?;
+    cluster.run("release remove 9.4.0")?.success()?;
     let lines = format!("[ \"${{0##*/}}\" != {KUBELET} ] || exit 1");
     for (release, minor, nodes, result) in [
-        ("0.5.0", minor, "worker-1", "it returned to 0.3.0"),
-        ("0.5.0", minor + 1, "cp-1", "kubelet returned to the former programs"),
+        ("9.5.0", minor, "worker-1", "it returned to 9.3.0"),
+        ("9.5.0", minor + 1, "cp-1", "kubelet returned to the former programs"),
     ] {
         import_relabelled(cluster, release, minor, &lines)?;
         let options = "--settle 1s --deadline 60s --allow-outage --no-drain";
@@ -269,9 +269,9 @@ fn a_broken_kubelet_is_undone(cluster: &LabCluster, minor: u32) -> Result<()> {
     until_minors(cluster, [&[minor + 1], &[minor + 1], &[minor]])?;
     cluster.run("rollback -n cp-1 --allow-outage --dry-run")?.success()?;
     // It takes the slot of the kubelet that runs.
-    cluster.run("release remove 0.3.1")?.success()?;
-    import_relabelled(cluster, "0.6.0", minor + 1, "")?;
-    let corrected = "upgrade --release 0.6.0 -n cp-1 --settle 1s --allow-outage --no-drain --watch";
+    cluster.run("release remove 9.3.1")?.success()?;
+    import_relabelled(cluster, "9.6.0", minor + 1, "")?;
+    let corrected = "upgrade --release 9.6.0 -n cp-1 --settle 1s --allow-outage --no-drain --watch";
     cluster.run(corrected)?.success()?;
     until_minors(cluster, [&[minor + 1], &[minor + 1], &[minor, minor + 1]])
 }
@@ -294,24 +294,24 @@ fn a_new_package_leaves_kubernetes_as_it_is(cluster: &mut LabCluster, minor: u32
     })
 }
 
-/// Leaves the release 0.3.0 with the next minor version.
+/// Leaves the release 9.3.0 with the next minor version.
 fn wrong_plans_are_refused(cluster: &LabCluster, next: u32) -> Result<()> {
     // Its scheduler starts only if it cannot write where every user may.
     let lines = "case $* in *--max-open-files*) echo unknown flag >&2; exit 1;; --only-in-next=*--help) exit 0; esac
         case $0$* in *scheduler*--kubeconfig*) ! touch /var/tmp/muster-$$ || { rm /var/tmp/muster-$$; exit 1; }; esac";
-    import_relabelled(cluster, "0.3.0", next, lines)?;
-    import_relabelled(cluster, "0.3.1", next + 1, "")?;
+    import_relabelled(cluster, "9.3.0", next, lines)?;
+    import_relabelled(cluster, "9.3.1", next + 1, "")?;
     ensure_refused(cluster, "--kubernetes 1.7", "keeps no release with Kubernetes")?;
-    ensure_refused(cluster, "--release 0.3.1", &format!("install 1.{next} first"))?;
-    ensure_refused(cluster, "--release 0.3.0 -n worker-1", "is newer than kube-apiserver")?;
+    ensure_refused(cluster, "--release 9.3.1", &format!("install 1.{next} first"))?;
+    ensure_refused(cluster, "--release 9.3.0 -n worker-1", "is newer than kube-apiserver")?;
     let keys = std::fs::read_to_string(cluster.operator.dir().join("releases.yaml"))?;
     configure(
         cluster,
         &format!("{keys}machine: {{kubelet: {{extraArgs: {{max-open-files: 4096}}}}}}"),
     )?;
-    ensure_refused(cluster, "--release 0.3.0", "unknown flag")?;
+    ensure_refused(cluster, "--release 9.3.0", "unknown flag")?;
     configure(cluster, &keys)?;
-    let line = "upgrade --release 0.3.0 --allow-outage --dry-run";
+    let line = "upgrade --release 9.3.0 --allow-outage --dry-run";
     eventually("the plan", || cluster.run(line)?.success())?;
     cluster.until_shown(line, &format!("{} nodes will be drained", cluster.nodes.len()))?;
     let plan = cluster.run(&format!("{line} --no-drain"))?;

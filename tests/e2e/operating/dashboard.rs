@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::releases::{import_script, trust_releases};
 use muster_tests::terminal::Tmux;
 use muster_tests::{ClusterPlan, DaemonVersion, Lab, LabCluster, eventually, lab, scenario};
+use muster_types::VERSION;
 
 /// A release that cannot start on one node.
 const FAILS_ON_WORKER_2: &str = r#"read -r host </proc/sys/kernel/hostname
@@ -55,29 +56,34 @@ fn a_reader_follows_and_understands_an_upgrade_with_a_failing_node() {
         cluster.start_all()?;
         cluster.until_complete()?;
         trust_releases(&cluster)?;
-        import_script(&cluster, "0.3.0", FAILS_ON_WORKER_2, DaemonVersion::Current)?;
+        import_script(&cluster, "9.3.0", FAILS_ON_WORKER_2, DaemonVersion::Current)?;
         let tmux = Tmux::start(&cluster, 80, 24)?;
         let reader = add_reader(&cluster, &tmux)?;
         tmux.press(&[&format!("{reader} {}", dashboard(&cluster, "cp-1")), "Enter"])?;
         let healthy = ["6/6 nodes ready", "Raft 3/3 up, 1 may fail", "etcd 3/3 up, 1 may fail"];
-        see(&tmux, "healthy", &[&healthy[..], &["worker-3 worker ready 0.2.0"]].concat())?;
+        see(
+            &tmux,
+            "healthy",
+            &[&healthy[..], &[&format!("worker-3 worker ready {VERSION}")]].concat(),
+        )?;
         ensure!(has_color(&tmux.styled_screen()?));
 
         let order = "--order worker-1,worker-2,worker-3";
-        let upgrade = format!("upgrade --release 0.3.0 --settle 2s {order}");
+        let upgrade = format!("upgrade --release 9.3.0 --settle 2s {order}");
         eventually("the start of the upgrade", || cluster.run(&upgrade)?.success())?;
-        see(&tmux, "running", &["(upgrade to 0.3.0) is running", "disrupted for"])?;
+        see(&tmux, "running", &["(upgrade to 9.3.0) is running", "disrupted for"])?;
         let paused = [
-            "(upgrade to 0.3.0) is paused",
+            "(upgrade to 9.3.0) is paused",
             "4/6 done",
-            "cp-1 control-plane ready done 0.3.0",
-            "worker-2 worker ready failed 0.2.0",
-            "it returned to 0.2.0",
+            "cp-1 control-plane ready done 9.3.0",
+            &format!("worker-2 worker ready failed {VERSION}"),
+            &format!("it returned to {VERSION}"),
             "try: musterctl logs musterd -n worker-2",
         ];
         see(&tmux, "paused", &paused)?;
         tmux.resize(139, 28)?;
-        let wide = ["fell back from 0.3.0", "worker-3 worker ready waiting 0.2.0", "DISK"];
+        let wide =
+            ["fell back from 9.3.0", &format!("worker-3 worker ready waiting {VERSION}"), "DISK"];
         see(&tmux, "paused-wide", &[&paused[..], &wide].concat())?;
         tmux.resize(80, 24)?;
         tmux.press(&["3"])?;
@@ -91,7 +97,7 @@ fn a_reader_follows_and_understands_an_upgrade_with_a_failing_node() {
         tmux.press(&["1", "Enter"])?;
         let node = [
             "worker-2 ready",
-            "fell back from 0.3.0",
+            "fell back from 9.3.0",
             "musterd running",
             "Net rx",
             "Memory",

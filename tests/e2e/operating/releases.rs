@@ -142,10 +142,10 @@ fn a_node_receives_only_what_it_lacks_and_that_compressed() {
         // The new programs of each release, and the MiB that a node may receive. A new runc moves helm in their archive.
         let mut last = "next";
         for (version, programs, expected) in [
-            ("0.3.0", &[("musterd", 8 * MIB), ("runc", MIB)][..], 12..17),
-            ("0.3.1", &[("musterd", 8 * MIB)], 4..6),
-            ("0.3.2", &[("runc", MIB + 5000)], 1..2),
-            ("0.3.3", &[], 0..1),
+            ("9.3.0", &[("musterd", 8 * MIB), ("runc", MIB)][..], 12..17),
+            ("9.3.1", &[("musterd", 8 * MIB)], 4..6),
+            ("9.3.2", &[("runc", MIB + 5000)], 1..2),
+            ("9.3.3", &[], 0..1),
         ] {
             fs::rename(path(last), path(version))?;
             last = version;
@@ -158,7 +158,7 @@ fn a_node_receives_only_what_it_lacks_and_that_compressed() {
             ensure!(are_expected, "{version}: the nodes have received {received:?} bytes");
         }
         // The last release has the right bytes, also without those from which it has them.
-        for version in ["0.3.0", "0.3.1", "0.3.2"] {
+        for version in ["9.3.0", "9.3.1", "9.3.2"] {
             cluster.ctl(&["release", "remove", version])?.success()?;
         }
         let digest = until_incomplete(&cluster, &[])?;

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::{Lab, LabProcess};
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
+use muster_types::VERSION;
 use serde_json::json;
 
 const REGISTRY: &str = "127.0.0.1:5000";
@@ -42,7 +43,7 @@ fn build_other(cluster: &LabCluster) -> Result<&'static str> {
     let directory = cluster.operator.dir().join("other");
     fs::create_dir(&directory)?;
     fs::write(directory.join("musterd"), [&b"\x7fELF"[..], &[0; 14], &[machine, 0]].concat())?;
-    build(cluster, "other", "0.3.0").map(|()| name)
+    build(cluster, "other", "9.3.0").map(|()| name)
 }
 
 fn build(cluster: &LabCluster, name: &str, version: &str) -> Result<()> {
@@ -87,7 +88,7 @@ fn a_new_cluster_is_upgraded_by_one_command_and_bad_input_changes_nothing() {
     scenario("upgrade-file", |lab| {
         let cluster = start(lab)?;
         let path = |name: &str| cluster.operator.dir().join(name);
-        build_own(&cluster, "next", "0.3.0+1")?;
+        build_own(&cluster, "next", "9.3.0+1")?;
         let other = build_other(&cluster)?;
         ctl(&cluster, "release keygen stranger.key")?.success()?;
         let whole = fs::read(path("next.release"))?;
@@ -116,12 +117,12 @@ fn a_new_cluster_is_upgraded_by_one_command_and_bad_input_changes_nothing() {
 
         let first = ctl(&cluster, &format!("{upgrade} -n cp-1"))?;
         ensure!(first.code == Some(0) && first.err.contains("cluster.releases.keys"), "{first:?}");
-        releases_of_nodes(&cluster, ["0.3.0+1", "0.2.0"])?;
+        releases_of_nodes(&cluster, ["9.3.0+1", VERSION])?;
         ensure!(fs::read(path("next.release"))? == whole, "--sign has changed the file");
         // The next command follows the rollout that runs.
-        ctl(&cluster, &format!("upgrade --release v0.3.0 -n worker-1 {OPTIONS}"))?.success()?;
+        ctl(&cluster, &format!("upgrade --release v9.3.0 -n worker-1 {OPTIONS}"))?.success()?;
         ctl(&cluster, &format!("{upgrade} -n worker-1"))?.success()?;
-        releases_of_nodes(&cluster, ["0.3.0+1"; 2])?;
+        releases_of_nodes(&cluster, ["9.3.0+1"; 2])?;
         ensure!(ctl(&cluster, &upgrade)?.err.contains("Nothing to do"));
         let rollouts = ctl(&cluster, "rollout list -o json")?.json()?;
         ensure!(rollouts["rollouts"].as_array().map(Vec::len) == Some(2), "{rollouts}");
@@ -205,9 +206,9 @@ fn a_release_comes_from_a_registry_with_dockers_credentials() {
         let tls = "127.0.0.1:5443";
         let _registries =
             [start_registry(&cluster, REGISTRY, false)?, start_registry(&cluster, tls, true)?];
-        build_own(&cluster, "own", "0.3.0")?;
+        build_own(&cluster, "own", "9.3.0")?;
         build_other(&cluster)?;
-        let push = format!("release push other.release own.release --to {REGISTRY}/muster:0.3.0");
+        let push = format!("release push other.release own.release --to {REGISTRY}/muster:9.3.0");
         refused(&cluster, &push, "is not signed")?;
         for name in ["own", "other"] {
             ctl(&cluster, &format!("release sign {name}.release --key init/release.key"))?
@@ -233,14 +234,14 @@ fn a_release_comes_from_a_registry_with_dockers_credentials() {
         refused(&cluster, &tagged("0.9.0"), "the registry has no")?;
         refused(&cluster, &tagged("image"), "is not a release of Muster")?;
         refused(&cluster, &tagged("other"), "has no release for")?;
-        refused(&cluster, &upgrade("127.0.0.1:1/muster:0.3.0"), "cannot reach the registry")?;
+        refused(&cluster, &upgrade("127.0.0.1:1/muster:9.3.0"), "cannot reach the registry")?;
         let layer = blob(&cluster, "own.release")?;
         let whole = fs::read(&layer)?;
         fs::write(&layer, &whole[..whole.len() / 2])?;
-        refused(&cluster, &tagged("0.3.0"), "the transfer of")?;
+        refused(&cluster, &tagged("9.3.0"), "the transfer of")?;
         fs::write(&layer, whole)?;
         login("wrong")?;
-        refused(&cluster, &tagged("0.3.0"), "docker login")?;
+        refused(&cluster, &tagged("9.3.0"), "docker login")?;
         login(PASSWORD)?;
 
         let helper =
@@ -250,10 +251,10 @@ fn a_release_comes_from_a_registry_with_dockers_credentials() {
         refused(&cluster, &pinned, "invalid peer certificate")?;
         fs::copy(home.join("lab.pem"), home.join("ca.pem"))?;
         ctl(&cluster, &pinned)?.success()?;
-        releases_of_nodes(&cluster, ["0.3.0"; 2])?;
+        releases_of_nodes(&cluster, ["9.3.0"; 2])?;
 
         let disk = cluster.operator.disk(&home.join("tmp"), 8)?;
         disk.fill()?;
-        refused(&cluster, &tagged("0.3.0"), "set TMPDIR")
+        refused(&cluster, &tagged("9.3.0"), "set TMPDIR")
     });
 }
