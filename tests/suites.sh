@@ -55,7 +55,8 @@ tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, o
   "$(e2e disk power_cut_cluster::)" \
   "$(e2e group exactly_once::)" \
   "$(e2e group roles::a_standby_)" \
-  "$(e2e group released::)"
+  "$(e2e group released::)" \
+  "$(e2e disk old_states::)"
 tests formation shared 'lab' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"
 tests group shared 'lab newer_etcd versions' 'partitions, clocks, rollouts, mixed versions' "$(e2e group)"
 tests etcd shared 'lab newer_etcd s3' 'members, snapshots, restore, quorum loss' "$(e2e etcd) - $(e2e etcd large_member::)"
@@ -71,4 +72,4 @@ gate=(lint structure demo demo-kubernetes smoke coverage unit)
 # Parts of other suites. `--all` leaves them out.
 selections=(smoke promises)
 # The scripts in tests/ that neither a suite nor soak.sh has to run.
-not_tests=(advisories bench check common mirror other-versions python-client run soak suites vm)
+not_tests=(advisories bench check common mirror other-versions python-client record-state run soak suites vm)

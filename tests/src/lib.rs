@@ -20,6 +20,7 @@ pub mod lab;
 pub mod loopback;
 pub mod machines;
 pub mod metrics;
+pub mod old_states;
 pub mod operator;
 pub mod os_machine;
 pub mod outages;

@@ -13,6 +13,7 @@ use muster_state::ClusterState;
 use muster_storage::{RaftStorage, SLED, StoreIdentity, TypeConfig};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::inside;
+use muster_tests::old_states::rows;
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, DaemonVersion, Lab, LabCluster, eventually, scenario};
 use openraft::RaftLogReader as _;
@@ -63,16 +64,6 @@ fn until_old_has(cluster: &LabCluster, members: usize) -> Result<()> {
         Ok(())
     })?;
     old(cluster, "health").map(drop)
-}
-
-/// Returns some fields of each item of a list.
-fn rows(list: &Value, fields: &[&str]) -> Result<Vec<Vec<Value>>> {
-    let row = |item: &Value| {
-        let field =
-            |name: &&str| item.get(name).cloned().with_context(|| format!("no {name} in {item}"));
-        fields.iter().map(field).collect()
-    };
-    list.as_array().context("no list")?.iter().map(row).collect()
 }
 
 fn state_dir(cluster: &LabCluster, name: &str) -> PathBuf {

@@ -1,10 +1,13 @@
-//! A cluster of the last release with workloads is upgraded node by node, and gets the defaults of feature level 6.
+//! Workloads keep running while a cluster of the last release is upgraded node by node, and while a cluster of feature
+//! level 5 gets the defaults of level 6.
 
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use muster_state::feature_level::SUPPORTED;
 use muster_tests::lab::{Lab, inside};
+use muster_tests::old_states::{self, RELEASE_0_1};
 use muster_tests::pods::LabPod;
 use muster_tests::releases::{import_script, start_with_slots};
 use muster_tests::{
@@ -41,17 +44,47 @@ struct Scene<'a> {
 }
 
 #[test]
-fn workloads_keep_running_through_the_upgrade_and_are_confined_after_its_finish() {
+fn workloads_keep_running_and_stay_confined_through_the_upgrade_and_its_finish() {
     exclusive_scenario("kubernetes-last-release", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1).kubernetes())?;
         for node in cluster.nodes.values_mut() {
             node.version = DaemonVersion::Previous;
         }
+        start_with_slots(&mut cluster)?;
+        import_script(&cluster, VERSION, "", DaemonVersion::Current)?;
+        let scene =
+            Scene { lab, kubectl: until_ready(&cluster)?, operator: cluster.operator.clone() };
+        // One of the pods has a directory of its host.
+        let label = "label namespace default pod-security.kubernetes.io/enforce=privileged";
+        scene.kubectl.run(label)?.success()?;
+        let server = scene.start_workloads()?;
+        let (friend, stranger) = (scene.pod("friend")?, scene.pod("stranger")?);
+        let policy_holds = || admits_only(server, &friend, &stranger);
+        eventually("the policy", policy_holds)?;
+        let before = scene.kubectl.run(PODS)?.success()?;
+        repeat_during(policy_holds, || {
+            upgrade(&cluster, "cp-1")?;
+            upgrade(&cluster, "worker-1")?;
+            let finished = cluster.run("upgrade finish --yes -o json")?.json()?;
+            ensure!(finished["featureLevel"] == SUPPORTED.0, "{finished}");
+            Ok(())
+        })?;
+        scene.only_new_namespaces_are_confined()?;
+        let after = scene.kubectl.run(PODS)?.success()?;
+        ensure!(after == before, "pods have restarted: {before} and {after}");
+        cluster.until_healthy()
+    });
+}
+
+#[test]
+fn workloads_of_level_5_keep_running_and_are_confined_after_the_finish() {
+    exclusive_scenario("kubernetes-level-5", |lab| {
+        let mut cluster = old_states::unpack(lab, &old_states::plan().kubernetes(), RELEASE_0_1)?;
         let worker = cluster.node("worker-1").host.clone();
         let _service = stand_in_for_metadata(lab, &worker)?;
         worker.script(FIREWALL)?;
-        start_with_slots(&mut cluster)?;
-        import_script(&cluster, VERSION, "", DaemonVersion::Current)?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
         let scene =
             Scene { lab, kubectl: until_ready(&cluster)?, operator: cluster.operator.clone() };
         let server = scene.start_workloads()?;
@@ -61,25 +94,11 @@ fn workloads_keep_running_through_the_upgrade_and_are_confined_after_its_finish(
             let from_outside = inside(&scene.operator, async || Ok(connects(node_port)))?;
             Ok([from_outside, agent.inside(|| Ok(connects((METADATA, 80).into())))?])
         };
-        until_equal("the open paths of the last release", is_exposed, &[true; 2])?;
-        let policy_holds = || {
-            ensure!(
-                friend.inside(|| Ok(connects(server) || connects(server)))?,
-                "a pod is cut off"
-            );
-            ensure!(!stranger.inside(|| Ok(connects(server)))?, "a pod is open");
-            Ok(())
-        };
+        until_equal("the open paths of level 5", is_exposed, &[true; 2])?;
+        let policy_holds = || admits_only(server, &friend, &stranger);
         eventually("the policy", policy_holds)?;
         let before = scene.kubectl.run(PODS)?.success()?;
         repeat_during(policy_holds, || {
-            upgrade(&cluster, "cp-1")?;
-            let refused = cluster.run("upgrade finish --yes")?.failure(1)?;
-            ensure!(
-                refused.contains("worker-1") && refused.contains("--allow-older-workers"),
-                "{refused}"
-            );
-            upgrade(&cluster, "worker-1")?;
             let plan = cluster.run("upgrade finish --dry-run -o json")?.json()?;
             ensure!(scene.level_of("default")?.is_empty() && scene.admits_privileged("default")?);
             ensure!(is_exposed()? == [true; 2], "a default has changed before the finish");
@@ -109,6 +128,12 @@ fn workloads_keep_running_through_the_upgrade_and_are_confined_after_its_finish(
         scene.data_without_the_marker_is_labelled()?;
         cluster.until_healthy()
     });
+}
+
+fn admits_only(server: SocketAddr, friend: &LabPod, stranger: &LabPod) -> Result<()> {
+    ensure!(friend.inside(|| Ok(connects(server) || connects(server)))?, "a pod is cut off");
+    ensure!(!stranger.inside(|| Ok(connects(server)))?, "a pod is open");
+    Ok(())
 }
 
 fn connects(to: SocketAddr) -> bool {

@@ -4,7 +4,8 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
-use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
+use muster_tests::old_states::{self, RELEASE_0_1};
+use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 use serde_json::{Value, json};
 
 /// Runs a line of the shell in the operator's directory, in which `m` is `musterctl`.
@@ -183,7 +184,8 @@ fn the_lists_of_the_node_file_stay(cluster: &mut LabCluster) -> Result<()> {
 #[test]
 fn a_stored_blank_condition_is_named_and_keeps_no_member_from_starting() {
     scenario("stored-blanks", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        // Its configuration has the same condition.
+        let mut cluster = old_states::unpack(lab, &old_states::plan(), RELEASE_0_1)?;
         let blank = json!({"match": {"role": "worker", "name": null}, "patch": {"machine": {}}});
         let mut document = cluster.document()?;
         document["patches"] = json!([blank]);
@@ -193,23 +195,10 @@ fn a_stored_blank_condition_is_named_and_keeps_no_member_from_starting() {
         let refused = output_of(check.arg("--state-dir").arg(cluster.operator.dir().join("none")))?;
         ensure!(refused.code == Some(78) && refused.err.contains("match.name"), "{refused:?}");
 
-        cluster.node_mut("cp-1").version = DaemonVersion::Previous;
-        // The last release does not know every field that `init` writes.
-        let known =
-            ["name", "clusterName", "expect", "founders", "operators", "secretboxEncryptionSecret"];
-        let section = document["cluster"].as_object_mut().context("no section cluster")?;
-        section.retain(|key, _| known.contains(&key.as_str()));
-        cluster.write_config(&cluster.config, &document)?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        let stored = json!({"machine": {"nodeLabels": {"a": "b"}}, "patches": [blank]});
-        shell(&cluster, &format!("m config patch -p '{stored}'"))?.success()?;
         let removal = "m config patch -p 'machine: {nodeLabels: {a: null}}'";
         is_refused(&cluster, removal, 2, "removes machine.nodeLabels.a")?;
-
-        cluster.stop("cp-1")?;
-        cluster.node_mut("cp-1").version = DaemonVersion::Current;
-        cluster.start("cp-1")?;
         eventually("the warning", || {
             let health = cluster.run("health -o json")?.json()?;
             let mut checks = health["checks"].as_array().into_iter().flatten();
@@ -219,7 +208,7 @@ fn a_stored_blank_condition_is_named_and_keeps_no_member_from_starting() {
             Ok(())
         })?;
         shell(&cluster, &format!("{removal} --yes"))?.success()?;
-        shell(&cluster, "m config patch -p 'patches: null' && m config rollback 2")?
+        shell(&cluster, "m config patch -p 'patches: null' && m config rollback 4")?
             .success()
             .map(drop)
     });

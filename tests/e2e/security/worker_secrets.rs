@@ -10,6 +10,7 @@ use muster_messages::operator::ReplaceNodeFileRequest;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
 use muster_tests::lab::inside;
+use muster_tests::old_states::{self, RELEASE_0_1};
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
@@ -26,7 +27,7 @@ patches:
   - {match: {role: worker}, patch: {machine: {nodeLabels: {a: only-for-workers}}}}
 ";
 
-/// Gives worker-1 the cluster's file with a key for Secrets, in the fields that the previous release knows.
+/// Gives worker-1 the cluster's file with a key for Secrets.
 fn install_file(cluster: &LabCluster) -> Result<PathBuf> {
     let mut document = cluster.document()?;
     let common = &document["cluster"];
@@ -193,24 +194,12 @@ fn the_control_plane_passes_no_secret_of_a_new_node_file_to_a_worker() {
 }
 
 #[test]
-fn the_worker_of_an_upgraded_cluster_keeps_its_secrets_until_the_upgrade_is_finished() {
+fn the_worker_of_a_cluster_of_level_5_keeps_its_secrets_until_the_upgrade_is_finished() {
     scenario("upgraded-worker", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
-        let (own_file, home) = (install_file(&cluster)?, cluster.operator.dir().to_owned());
-        let (released, config) = (home.join("released.yaml"), home.join("config.yaml"));
-        fs::copy(own_file, &released)?;
-        cluster.node_mut("cp-1").version = DaemonVersion::Previous;
-        cluster.start_with("cp-1", &released, &[])?;
+        let mut cluster = old_states::unpack(lab, &old_states::plan(), RELEASE_0_1)?;
+        install_file(&cluster)?;
+        cluster.start("cp-1")?;
         start_installed(&mut cluster, DaemonVersion::Current)?;
-        cluster.until_complete()?;
-        fs::write(&config, CONFIG)?;
-        cluster.run(&format!("config apply -f {} --wait", config.display()))?.success()?;
-        // The previous release sends every setting, and the search finds them.
-        ensure!(has_in_memory(&cluster, "worker-1", "not-for-workers")?);
-
-        cluster.stop("cp-1")?;
-        cluster.node_mut("cp-1").version = DaemonVersion::Current;
-        cluster.start_with("cp-1", &released, &[])?;
         cluster.until_complete()?;
         ensure!(!files_with_secrets(&cluster)?.is_empty(), "they went before the finish");
         eventually("the finish", || cluster.run("upgrade finish --yes")?.success())?;
