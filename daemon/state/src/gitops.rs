@@ -51,6 +51,24 @@ impl ObjectChange {
         }
     }
 
+    /// Returns the record that makes every object wait for an admin. A change that is under way goes on.
+    pub fn suspended(state: &ClusterState) -> Self {
+        Self { is_resumed: false, history: EtcdHistory::FOREIGN, ..Self::last_or_empty(state) }
+    }
+
+    /// Returns the record that accepts the object, whatever it has.
+    pub fn resumed(state: &ClusterState) -> Self {
+        Self { is_resumed: true, history: state.etcd_history(), ..Self::last_or_empty(state) }
+    }
+
+    /// No object makes the empty request, which allows no worker to be unavailable.
+    fn last_or_empty(state: &ClusterState) -> Self {
+        state.object_change().cloned().unwrap_or_else(|| {
+            let empty = Self::new(state, ObjectRequest::default(), BTreeSet::new());
+            Self { phase: ObjectPhase::Done, ..empty }
+        })
+    }
+
     /// Returns the change in another phase, or in the next round of its own.
     #[must_use]
     pub fn advance(&self, state: &ClusterState, phase: ObjectPhase) -> Self {
@@ -89,10 +107,14 @@ impl ObjectChange {
     pub fn describe(&self) -> String {
         let phase = match self.phase {
             _ if self.is_resumed => return "resumed".to_owned(),
+            ObjectPhase::Done | ObjectPhase::Failed if self.history == EtcdHistory::FOREIGN => {
+                return "suspended: etcd has the data of another cluster".to_owned();
+            }
             ObjectPhase::Fetch => "checking the change",
             ObjectPhase::Apply => "applying the settings",
             ObjectPhase::Trial => "trying the settings",
             ObjectPhase::Restart => "restarting what the settings have changed",
+            ObjectPhase::Upgrade if self.releases.is_empty() => "the settings are in force",
             ObjectPhase::Upgrade => "installing the release",
             ObjectPhase::Done => "the machines have what the object asks for",
             ObjectPhase::Revert => "taking the settings back",
@@ -124,6 +146,18 @@ impl ClusterState {
 
     pub fn etcd_history(&self) -> EtcdHistory {
         EtcdHistory { timeline: self.timeline(), restore: self.last_restore_id() }
+    }
+
+    /// Returns true if etcd's data has come from another cluster, and no admin has accepted its object since.
+    pub fn has_foreign_object(&self) -> bool {
+        let seen = self.object_change().map(|last| last.history);
+        // The node that began the restore may have been too old to record the suspension, or may have died.
+        let is_unrecorded = self.etcd_restore().is_some_and(|(restore, _)| {
+            restore.request.allows_foreign
+                && restore.restored().is_some()
+                && seen.is_none_or(|seen| seen.restore != restore.request.id)
+        });
+        seen == Some(EtcdHistory::FOREIGN) || is_unrecorded
     }
 
     pub(super) fn record_object_change(

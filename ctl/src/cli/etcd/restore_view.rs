@@ -17,6 +17,7 @@ pub(super) struct RestorePlanView {
     silent: Vec<String>,
     saves_present_data: bool,
     restarts_api_servers: bool,
+    suspends_object: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -44,6 +45,7 @@ impl RestorePlanView {
             silent: plan.silent,
             saves_present_data: plan.has_data,
             restarts_api_servers: plan.restarts_api_servers,
+            suspends_object: plan.suspends_object,
         }
     }
 }
@@ -78,6 +80,12 @@ impl Render for RestorePlanView {
         }));
         if self.restarts_api_servers {
             lines.push("- Restart the API servers. Pods that the backup lacks are stopped.".into());
+        }
+        if self.suspends_object {
+            lines.push(
+                "- Follow no MusterConfig object until `musterctl config resume`: it may be that of the other cluster."
+                    .into(),
+            );
         }
         lines.join("\n")
     }

@@ -11,6 +11,7 @@ use muster_state::etcd::EtcdMemberPhase;
 use muster_state::{ClusterState, Command, EtcdRestorePhase, Member};
 use muster_types::NodeId;
 use tonic::Status;
+use tracing::warn;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
@@ -86,6 +87,7 @@ impl OperatorContext {
             has_data: source.etcd.is_some() || !source.etcd_problem.is_empty(),
             restarts_api_servers: state.kubernetes().is_some(),
             last_id: state.last_restore_id(),
+            suspends_object: request.allow_foreign && state.kubernetes().is_some(),
         })
     }
 
@@ -115,6 +117,12 @@ impl OperatorContext {
             by: caller.actor,
         };
         self.propose(Command::RestoreEtcd(EtcdRestoreStep::Begin(begin))).await?;
+        // The restore has begun, and the leader finds the suspension in the state too.
+        if request.allow_foreign
+            && let Err(error) = Box::pin(self.suspend_object(caller)).await
+        {
+            warn!(reason = error.message(), "cannot record that the MusterConfig object must wait");
+        }
         Ok(progress(&*self.current().await?))
     }
 

@@ -76,6 +76,11 @@ pub struct EtcdHistory {
     pub restore: u64,
 }
 
+impl EtcdHistory {
+    /// Stands for the data of another cluster. No cluster reaches this history, so only an admin ends the suspension.
+    pub const FOREIGN: Self = Self { timeline: Timeline(0), restore: u64::MAX };
+}
+
 /// The last request that the cluster has accepted, and how far it has come. Any leader continues from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectChange {

@@ -42,6 +42,15 @@ pub async fn read(client: &mut KubernetesApiClient) -> Result<Option<Value>, Api
     }
 }
 
+/// Returns the time at which Kubernetes has first used this etcd's data. A backup keeps it.
+pub async fn data_created_at(
+    client: &mut KubernetesApiClient,
+) -> Result<Option<UnixMillis>, ApiError> {
+    let namespace: Value = client.get("/api/v1/namespaces/kube-system").await?;
+    let created = text(&namespace["metadata"]["creationTimestamp"]).parse::<jiff::Timestamp>();
+    Ok(created.ok().map(|time| UnixMillis::from_millis(time.as_millisecond())))
+}
+
 /// Returns a value of a Secret, or why there is none.
 pub async fn secret(
     client: &mut KubernetesApiClient,

@@ -1,6 +1,8 @@
 //! The leader's controller of the MusterConfig object. It makes the calls that an operator would make; `step` decides which.
 
 mod fetch;
+mod origin;
+mod problem;
 mod request;
 mod status;
 mod step;
@@ -22,10 +24,10 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
-use tracing::debug;
 
+use self::problem::LastingProblem;
 use self::step::{Situation, Step};
-use super::context::{CallContext, OperatorContext};
+use super::context::{CallContext, OperatorContext, refusal_status};
 use crate::config::agreed;
 use crate::process::clock;
 
@@ -45,8 +47,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which all nodes return to the former settings, unless the leader has confirmed the new ones.
 const TRIAL: Duration = Duration::from_mins(2);
 
-/// The object, and what it asks for.
-type Reading = (Value, Result<ObjectRequest, String>);
+/// The object, as one round has read it.
+struct Reading {
+    object: Value,
+    /// What it asks for, or why it is invalid.
+    request: Result<ObjectRequest, String>,
+    /// It has come with the data of another cluster, and the state does not say so yet.
+    is_foreign: bool,
+}
 
 /// Runs until `stop`.
 pub async fn run(context: Arc<OperatorContext>, stop: CancellationToken) {
@@ -62,6 +70,7 @@ pub async fn run(context: Arc<OperatorContext>, stop: CancellationToken) {
                 client: client(),
                 is_defined: false,
                 failure: None,
+                error: None,
             };
             tokio::select! {
                 () = Box::pin(controller.run(&cache)) => {}
@@ -89,12 +98,21 @@ impl OperatorContext {
                 "the cluster follows no object; set cluster.gitOps.enabled",
             ));
         }
-        if let Some(last) = state.object_change() {
-            let change =
-                ObjectChange { is_resumed: true, history: state.etcd_history(), ..last.clone() };
-            self.propose(change.record(&state, caller.actor)).await?;
-        }
+        // The admin cannot have seen the object that the restore brings.
+        state.check_no_restore().map_err(refusal_status)?;
+        self.propose(ObjectChange::resumed(&state).record(&state, caller.actor)).await?;
         Ok(wire::ResumeGitOpsReply {})
+    }
+
+    /// Records that a restore brings the data of another cluster, also while the cluster follows no object. A leader
+    /// of any version then waits for `config resume`.
+    pub(super) async fn suspend_object(&self, caller: &CallContext) -> Result<(), Status> {
+        let state = self.current().await?;
+        let command = ObjectChange::suspended(&state).record(&state, caller.actor);
+        if command.feature_level() <= state.feature_level() {
+            self.propose(command).await?;
+        }
+        Ok(())
     }
 }
 
@@ -104,6 +122,8 @@ struct Controller<'a> {
     is_defined: bool,
     /// The last step that has failed for a reason that may pass, with that reason and its time.
     failure: Option<(Step, String, Instant)>,
+    /// An error that has not ended the current round.
+    error: Option<String>,
 }
 
 impl Controller<'_> {
@@ -113,6 +133,7 @@ impl Controller<'_> {
         let inputs = |state: &ClusterState| {
             (state.config_version(), state.object_change().map(|it| it.index), state.etcd_history())
         };
+        let mut problem = LastingProblem::default();
         while self.context.follows_object() {
             objects.mark_unchanged();
             let seen = inputs(&self.context.group.state());
@@ -123,9 +144,11 @@ impl Controller<'_> {
                 Ok(()) = objects.changed(), if phase == Some(ObjectPhase::Fetch) => continue,
             };
             let is_idle = round.unwrap_or_else(|error| {
-                debug!(error = error.message(), "cannot follow the MusterConfig object");
+                self.error = Some(error.message().to_owned());
                 false
             });
+            let failed_step = self.failure.as_ref().map(|(_, why, _)| why.clone());
+            problem.observe(self.error.take().or(failed_step), Instant::now());
             tokio::select! {
                 _ = objects.changed() => {}
                 Ok(_) = states.wait_for(|state| inputs(state) != seen) => {}
@@ -141,13 +164,20 @@ impl Controller<'_> {
         if state.check_no_restore().is_err() {
             return Ok(false);
         }
-        let read = timeout(API_TIMEOUT, Box::pin(self.read(&state))).await;
-        let is_read = matches!(read, Ok(Ok(_)));
-        let reading = read.ok().and_then(Result::ok).flatten();
+        let read = within_timeout(Box::pin(self.read(&state))).await;
+        let is_read = read.is_ok();
+        let reading = read.unwrap_or_else(|error| {
+            self.error = Some(format!("cannot define or read the MusterConfig object: {error}"));
+            None
+        });
         if self.context.current().await?.etcd_history() != state.etcd_history() {
             return Ok(false);
         }
-        let request = reading.as_ref().and_then(|(_, request)| request.as_ref().ok());
+        if reading.as_ref().is_some_and(|it| it.is_foreign) {
+            let suspended = ObjectChange::suspended(&state).record(&state, AuditActor::Object);
+            return self.context.propose(suspended).await.map(|_| false);
+        }
+        let request = reading.as_ref().and_then(|it| it.request.as_ref().ok());
         let caller = CallContext::of_cluster(AuditActor::Object, CALL_TIMEOUT);
         let is_busy = state.object_change().is_some_and(|change| !change.is_over())
             || request.is_some_and(|request| step::is_new(&state, request));
@@ -163,15 +193,17 @@ impl Controller<'_> {
             (Some(Step::Wait(why)), _) | (_, Some((_, why, _))) => Some(why.as_str()),
             _ => None,
         };
-        if let Some((object, request)) =
+        if let Some(Reading { object, request, .. }) =
             reading.as_ref().filter(|_| !matches!(step, Some(Step::Record(_))))
         {
             let status = status::of(&state, request, waiting_for);
             let written = status.write(&mut self.client, object, clock::now_millis());
-            if !matches!(timeout(API_TIMEOUT, Box::pin(written)).await, Ok(Ok(())))
-                && step.is_none()
-            {
-                return Ok(false);
+            if let Err(error) = within_timeout(Box::pin(written)).await {
+                self.error =
+                    Some(format!("cannot write the MusterConfig object's status: {error}"));
+                if step.is_none() {
+                    return Ok(false);
+                }
             }
         }
         let Some(step) = step else { return Ok(is_read) };
@@ -205,7 +237,12 @@ impl Controller<'_> {
                 Ok(request)
             }
         });
-        Ok(Some((found, request)))
+        let mut is_foreign = false;
+        if let Some(birth) = state.birth().filter(|_| state.object_change().is_none()) {
+            let created_at = object::data_created_at(&mut self.client).await?;
+            is_foreign = origin::is_foreign(&found, created_at, birth.founded_at);
+        }
+        Ok(Some(Reading { object: found, request, is_foreign }))
     }
 
     async fn perform(
@@ -301,7 +338,16 @@ impl Controller<'_> {
             let failed = step::after_refusal(state, change, &why);
             return self.context.propose(failed.record(state, AuditActor::Object)).await.map(drop);
         }
-        self.failure = is_own.then(|| (step, why, Instant::now()));
+        if is_own {
+            self.failure = Some((step, why, Instant::now()));
+        } else {
+            self.error = Some(why);
+        }
         Ok(())
     }
+}
+
+async fn within_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    let late = |_| ApiError::NoAnswer(format!("Kubernetes has not answered in {API_TIMEOUT:?}"));
+    timeout(API_TIMEOUT, call).await.map_err(late)?
 }

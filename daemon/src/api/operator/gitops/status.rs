@@ -17,6 +17,13 @@ pub(super) fn of(
     let waits = waiting_for.map_or_default(|why| format!(" ({why})"));
     let (condition, reason, message) = match (request, change) {
         (Err(why), _) => (Stalled, "Invalid", why.clone()),
+        (Ok(_), _) if state.has_foreign_object() => (
+            Stalled,
+            "Suspended",
+            "etcd has the data of another cluster, and the machines do not follow its object; check this object, and \
+             run `musterctl config resume`"
+                .to_owned(),
+        ),
         (Ok(request), _) if is_suspended(state, request) => (
             Stalled,
             "Suspended",
@@ -31,7 +38,11 @@ pub(super) fn of(
                 "an operator has changed the object's settings; `musterctl config resume` applies them again".to_owned(),
             ),
             ObjectPhase::Done => (Ready, "Applied", change.describe()),
-            ObjectPhase::Failed => (Stalled, "Failed", change.describe()),
+            ObjectPhase::Failed => (
+                Stalled,
+                "Failed",
+                format!("{}; `musterctl config resume` tries it again", change.describe()),
+            ),
             _ if change.is_taken_back() => (Reconciling, "TakingBack", change.describe() + &waits),
             _ => (Reconciling, "Progressing", change.describe() + &waits),
         },

@@ -9,7 +9,7 @@ use muster_messages::operator::{self as wire, NodeStatusReply};
 use muster_messages::{ConfigProgress, NeededRestart};
 use muster_release::Digest;
 use muster_state::command::RolloutAction;
-use muster_state::gitops::{OBJECT_ACTOR, ObjectChange, ObjectPhase, ObjectRequest};
+use muster_state::gitops::{EtcdHistory, OBJECT_ACTOR, ObjectChange, ObjectPhase, ObjectRequest};
 use muster_state::rollout::{Disruption, NodeProgress, PauseReason, RolloutNode, RolloutPhase};
 use muster_state::{ClusterState, ConfigRevision, Member, Rollout};
 use muster_types::time::whole_millis;
@@ -56,17 +56,34 @@ pub(super) struct Situation<'a> {
     pub(super) now: UnixMillis,
 }
 
-/// Returns true if the object may be older than the machines' settings.
+/// Returns true if the object may be older than the machines' settings, or may be that of another cluster.
 pub(super) fn is_suspended(state: &ClusterState, request: &ObjectRequest) -> bool {
-    state
-        .object_change()
-        .is_some_and(|last| last.history != state.etcd_history() && last.request != *request)
+    let may_be_older =
+        |last: &ObjectChange| last.history != state.etcd_history() && last.request != *request;
+    state.has_foreign_object() || state.object_change().is_some_and(may_be_older)
 }
 
 /// Returns true if the request would begin a change, once the one before allows that.
 pub(super) fn is_new(state: &ClusterState, request: &ObjectRequest) -> bool {
-    state.object_change().is_none_or(|last| last.is_resumed || last.request != *request)
-        && !is_suspended(state, request)
+    let is_due = |last: &ObjectChange| {
+        last.is_resumed || last.request != *request || may_succeed_now(state, last)
+    };
+    state.object_change().is_none_or(is_due) && !is_suspended(state, request)
+}
+
+/// Returns true if the change's release was refused, and an operator has changed the configuration since: it has the
+/// trusted keys. No machine has seen that change, so another attempt disrupts nothing twice.
+fn may_succeed_now(state: &ClusterState, last: &ObjectChange) -> bool {
+    let needs_release =
+        last.request.release.as_ref().is_some_and(|it| Some(&it.image) != last.installed.as_ref());
+    let was_refused =
+        last.phase == ObjectPhase::Failed && needs_release && last.releases.is_empty();
+    // An operator's edit of the object's settings must stay.
+    let is_untouched = state.object_file() == last.former_file;
+    let is_later = |revision: Arc<ConfigRevision>| {
+        revision.version > last.config_version && revision.created_by != OBJECT_ACTOR
+    };
+    was_refused && is_untouched && state.revisions().any(is_later)
 }
 
 /// Returns the change after the cluster has refused its step.
@@ -89,7 +106,12 @@ impl<'a> Situation<'a> {
     /// Returns `None` if there is nothing to do. `request`: that of the object, if it is readable and valid.
     pub(super) fn next_step(self, request: Option<&ObjectRequest>) -> Option<Step> {
         let (state, last) = (self.state, self.state.object_change());
-        if let Some(request) = request {
+        if state.has_foreign_object() {
+            // The state keeps only the last restore.
+            if last.is_none_or(|last| last.history != EtcdHistory::FOREIGN) {
+                return Some(record(ObjectChange::suspended(state)));
+            }
+        } else if let Some(request) = request {
             if is_new(state, request) && last.is_none_or(|last| self.may_replace(last)) {
                 let image = |of: &ObjectRequest| of.release.as_ref().map(|it| it.image.clone());
                 // The next change would leave those nodes with the release.

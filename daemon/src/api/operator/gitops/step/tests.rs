@@ -1,9 +1,10 @@
 use muster_config::with_object_file;
 use muster_state::command::{
-    ApplyConfig, ConfirmConfig, ControlRollout, RaiseFeatureLevel, RolloutStep, StepRollout,
+    ApplyConfig, BeginEtcdRestore, ConfirmConfig, ControlRollout, EtcdRestoreStep,
+    RaiseFeatureLevel, RestoredEtcd, RolloutStep, StepRollout,
 };
 use muster_state::fixtures::{self as with, TestReplica, id};
-use muster_state::gitops::{EtcdHistory, ObjectRelease};
+use muster_state::gitops::ObjectRelease;
 use muster_state::{AuditActor, Command, MemberReport};
 use muster_types::FeatureLevel;
 
@@ -226,6 +227,69 @@ fn after_a_restore_an_earlier_object_changes_nothing_until_the_last_one_is_back(
     cluster.run(Some(&new));
     cluster.try_out(&old);
     assert_eq!(cluster.outcome(), (ObjectPhase::Done, old.file));
+}
+
+#[test]
+fn the_object_of_another_cluster_waits_for_an_admin_also_if_it_equals_the_last_one() {
+    for last in [None, Some(request("own"))] {
+        let (mut cluster, foreign) = (Cluster::new(), request("foreign"));
+        if let Some(own) = &last {
+            cluster.try_out(own);
+        }
+        let state = cluster.replica.restored();
+        cluster.replica.done(ObjectChange::suspended(&state).record(&state, BY));
+        cluster.try_out(&request("own"));
+        cluster.try_out(&foreign);
+        assert_eq!(cluster.outcome().1, last.and_then(|own| own.file));
+
+        let state = cluster.replica.restored();
+        cluster.replica.done(ObjectChange::resumed(&state).record(&state, with::by(with::ADMIN)));
+        cluster.try_out(&foreign);
+        assert_eq!(cluster.outcome(), (ObjectPhase::Done, foreign.file));
+    }
+}
+
+#[test]
+fn a_foreign_restore_that_no_node_has_recorded_suspends_the_object_too() {
+    for (allows_foreign, file) in [(true, None), (false, request("restored").file)] {
+        let mut cluster = Cluster::new();
+        let by = with::by(with::ADMIN);
+        let begin = BeginEtcdRestore { id: 1, source: id(1), digest: [0; 32], allows_foreign, by };
+        cluster.replica.done(Command::RestoreEtcd(EtcdRestoreStep::Begin(begin)));
+        let generation = cluster.replica.state.etcd().node(&id(1)).unwrap().generation.next();
+        cluster.replica.done(Command::RestoreEtcd(EtcdRestoreStep::Switch {
+            id: 1,
+            generation: generation.unwrap(),
+            restored: RestoredEtcd { revision: 9, previous_data: None },
+        }));
+        cluster.try_out(&request("restored"));
+        assert_eq!(cluster.outcome().1, file);
+    }
+}
+
+#[test]
+fn a_refused_release_is_tried_once_more_after_each_change_of_the_configuration() {
+    let image = "r.example/m@sha256:0".to_owned();
+    let release = Some(ObjectRelease { image, pull_secret: None, plain_http: false });
+    let (mut cluster, wanted) = (Cluster::new(), ObjectRequest { release, ..request("a") });
+    cluster.try_out(&request("a"));
+    let refuse = |cluster: &mut Cluster| {
+        assert_eq!(cluster.run(Some(&wanted)), Some(Step::Fetch));
+        let state = cluster.replica.restored();
+        let refused = after_refusal(&state, state.object_change().unwrap(), "no trusted key");
+        cluster.replica.done(refused.record(&state, BY));
+        assert_eq!(cluster.run(Some(&wanted)), None);
+    };
+    refuse(&mut cluster);
+    let mut files = cluster.replica.state.current_revision().unwrap().files.clone();
+    files.insert("keys.yaml".to_owned(), "keys".to_owned());
+    let (message, by) = (String::new(), with::by(with::ADMIN));
+    let apply = ApplyConfig { files, base: None, trial: None, message, by };
+    cluster.replica.done(Command::ApplyConfig(Box::new(apply)));
+    refuse(&mut cluster);
+
+    cluster.edit(Some("emergency"));
+    assert_eq!(cluster.run(Some(&wanted)), None);
 }
 
 #[test]
