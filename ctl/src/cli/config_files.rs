@@ -65,7 +65,7 @@ pub(crate) enum ConfigInputError {
          or musterctl config import FILE for a new cluster; for node.yaml, musterd --check"
     )]
     MachineDocument(ConfigFilesError),
-    #[error("these flags or labels cannot be added to a cluster\n{0}")]
+    #[error("these settings cannot be added to a cluster\n{0}")]
     RefusedAdditions(String),
 }
 
@@ -176,21 +176,31 @@ pub(super) fn read_completed(
 }
 
 /// Refuses what a failed template leaves of a valid file. jq and yq print `null` for a missing key.
-fn check_new(file: &str, text: &str) -> Result<(), ConfigInputError> {
+pub(super) fn check_new(file: &str, text: &str) -> Result<(), ConfigInputError> {
     let documents = SourceNode::read_all(file, text).unwrap_or_default();
-    let Some(root) = documents.first() else {
+    if documents.is_empty() {
         let is_input = [STDIN, "/dev/stdin"].contains(&file);
         return Err(ConfigInputError::Empty(if is_input { "the input" } else { file }.to_owned()));
-    };
+    }
     let blanks = muster_config::blanks(text);
     if !blanks.is_empty() {
         let lines = blanks.iter().map(|blank| format!("{file}:{blank}"));
         return Err(ConfigInputError::Blanks(lines.collect()));
     }
-    print_notices(
-        root.blanks().iter().map(|place| format!("{place} has no value, so it is not set")),
-    );
     Ok(())
+}
+
+/// Refuses what a cluster would not take as its first version. Its network is not known.
+pub(super) fn check_first_version(files: &ConfigFiles) -> Result<ClusterConfig, ConfigInputError> {
+    let config = ClusterConfig::parse(files).map_err(ConfigInputError::Invalid)?;
+    let empty = ClusterConfig::default();
+    config.check_additions(&empty, None).map_err(ConfigInputError::RefusedAdditions)?;
+    let deletions = config.new_idle_deletions(&empty);
+    if deletions.is_empty() {
+        Ok(config)
+    } else {
+        Err(ConfigInputError::RefusedAdditions(short_lines(deletions)))
+    }
 }
 
 /// Refuses the keys of patches without any text after them.

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::{
-    AddressRange, ClusterConfig, ConfigError, METALLB, PRESETS, Preset, merge_patch,
-};
+use muster_config::{AddressRange, ConfigError, METALLB, PRESETS, Preset, merge_patch};
 use muster_types::ConfigFiles;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
@@ -106,18 +104,16 @@ impl FirstSettingsOptions {
                     self.with_addons(files)
                 })?;
             settings.uploads = Some(directory.join(UPLOADS)).filter(|path| path.is_dir());
-            let patch = Some(directory.join(NODE_PATCH)).filter(|path| path.exists());
-            settings.node_patch = patch
-                .map(|path| config_files::read_text(&path))
-                .transpose()
-                .map_err(ConfigInputError::from)?;
+            let patch = directory.join(NODE_PATCH);
+            if patch.exists() {
+                let text = config_files::read_text(&patch).map_err(ConfigInputError::from)?;
+                config_files::check_new(&patch.display().to_string(), &text)?;
+                settings.node_patch = Some(text);
+            }
         } else {
             settings.files = self.with_addons(ConfigFiles::new());
         }
-        let config = ClusterConfig::parse(&settings.files).map_err(ConfigInputError::Invalid)?;
-        config
-            .check_additions(&ClusterConfig::default(), None)
-            .map_err(ConfigInputError::RefusedAdditions)?;
+        let config = config_files::check_first_version(&settings.files)?;
         let needs_kubernetes = !config.charts().is_empty() || !config.manifests().is_empty();
         if needs_kubernetes && !has_kubernetes {
             Err(FirstSettingsError::NoKubernetes)
@@ -158,7 +154,28 @@ impl FirstSettings {
 
 #[cfg(test)]
 mod tests {
+    use muster_config::ClusterConfig;
+
     use super::*;
+
+    /// The bug: the cluster got the default, which is fixed at the bootstrap.
+    #[test]
+    fn a_key_without_a_value_is_refused_in_every_file() {
+        for (name, text) in [
+            (NODE_PATCH, "cluster:\n  network:\n    podSubnet:\n"),
+            ("a.yaml", "cluster:\n  network:\n    mtu:\n"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            std::fs::write(directory.path().join(name), text).unwrap();
+            let options =
+                FirstSettingsOptions { from: Some(directory.path().into()), addons: Vec::new() };
+            let result = options.read(true);
+            assert!(
+                matches!(result, Err(FirstSettingsError::Input(ConfigInputError::Blanks(_)))),
+                "{name}"
+            );
+        }
+    }
 
     #[test]
     fn a_file_may_override_a_preset_whose_addresses_the_option_has() {

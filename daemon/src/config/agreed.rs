@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use muster_config::{
-    ClusterConfig, ManagedFile, NodeSettings, RequiredDevices, settings_of_worker,
+    ClusterConfig, ListRule, ManagedFile, NodeSettings, RequiredDevices, settings_of_worker,
 };
 use muster_messages::node::{ConfigFile, FetchConfigReply};
 use muster_messages::operator as wire;
@@ -51,8 +51,7 @@ impl AgreedConfig {
             let revision = state.revisions().find(|revision| revision.version == trial.previous);
             Fallback {
                 version: trial.previous,
-                config: revision
-                    .map_or_else(|| Ok(Arc::default()), |revision| parse(&revision.files)),
+                config: parse(&revision.map_or_default(|it| it.files.clone()), list_rule(state)),
                 left: trial.ends_at.saturating_duration_since(now),
             }
         });
@@ -68,8 +67,9 @@ impl AgreedConfig {
 
 impl From<FetchConfigReply> for AgreedConfig {
     fn from(reply: FetchConfigReply) -> Self {
+        let rule = ListRule::from_flag(reply.merges_lists);
         let read = |files: Vec<ConfigFile>| {
-            parse(&files.into_iter().map(|file| (file.name, file.text)).collect())
+            parse(&files.into_iter().map(|file| (file.name, file.text)).collect(), rule)
         };
         let fallback = reply.fallback.map(|fallback| Fallback {
             version: ConfigVersion(fallback.version),
@@ -83,22 +83,33 @@ impl From<FetchConfigReply> for AgreedConfig {
 /// Returns the configuration in force in a state. A caller that has caught up needs that of its own state, and the
 /// published one may be behind. So the last result is kept here, and all states with that revision share it.
 pub fn of_state(state: &ClusterState) -> ParsedConfig {
-    static LAST: Mutex<Option<(Weak<ConfigRevision>, ParsedConfig)>> = Mutex::new(None);
+    type Key = (Weak<ConfigRevision>, ListRule);
+    static LAST: Mutex<Option<(Key, ParsedConfig)>> = Mutex::new(None);
     let Some(revision) = state.current_revision() else { return Ok(Arc::default()) };
+    let rule = list_rule(state);
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
-    last.take_if(|(known, _)| known.as_ptr() != Arc::as_ptr(&revision));
-    last.get_or_insert_with(|| (Arc::downgrade(&revision), parse(&revision.files))).1.clone()
+    last.take_if(|((known, known_rule), _)| {
+        known.as_ptr() != Arc::as_ptr(&revision) || *known_rule != rule
+    });
+    let parse_anew = || ((Arc::downgrade(&revision), rule), parse(&revision.files, rule));
+    last.get_or_insert_with(parse_anew).1.clone()
+}
+
+/// Returns the rule for lists at the cluster's feature level.
+pub fn list_rule(state: &ClusterState) -> ListRule {
+    ListRule::at(state.feature_level())
 }
 
 /// Parses the files of a version.
-pub fn parse(files: &ConfigFiles) -> ParsedConfig {
-    ClusterConfig::parse(files).map(Arc::new).map_err(|error| error.to_string())
+pub fn parse(files: &ConfigFiles, rule: ListRule) -> ParsedConfig {
+    let config = ClusterConfig::parse(files).map_err(|error| error.to_string())?;
+    Ok(Arc::new(config.with_rule(rule)))
 }
 
 /// Reduces the files of a message to the settings of a worker. Takes as long as parsing them.
-pub fn keep_settings_of(worker: &NodeName, files: &mut Vec<ConfigFile>) {
+pub fn keep_settings_of(worker: &NodeName, files: &mut Vec<ConfigFile>, rule: ListRule) {
     let all = files.drain(..).map(|file| (file.name, file.text)).collect();
-    let own = settings_of_worker(&all, worker);
+    let own = settings_of_worker(&all, worker, rule);
     files.extend(own.into_iter().map(|(name, text)| ConfigFile { name, text }));
 }
 
@@ -251,6 +262,7 @@ mod tests {
             version: 3,
             files: files("new"),
             fallback: Some(fallback),
+            merges_lists: true,
         });
         assert_eq!(zone(&tried), (3, "new".to_owned()));
         let reverted = tried.reverted().unwrap();

@@ -167,7 +167,7 @@ fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>
             .unwrap_or_else(|_| stored.node_file.clone()),
         cluster: cluster.unwrap_or_else(|| stored.cluster.clone()),
     };
-    if is_known {
+    if is_known && !wanted.cluster.list_rule().merges() {
         keep_own_disks(&stored, &wanted)?;
     }
     if wanted == stored {
@@ -186,14 +186,14 @@ fn plan(cluster: Option<HostConfig>) -> Result<Option<(MachineDefinition, bool)>
     Ok(Some((wanted, changes_network)))
 }
 
-/// An operator consents to a removal only for the members of that moment. So a machine that joins later takes no
-/// settings that would unmount one of its disks.
+/// An operator consents to a removal only for the members of that moment. So while the cluster's lists replace, a
+/// machine that joins later takes no settings that would unmount one of its disks.
 fn keep_own_disks(stored: &MachineDefinition, wanted: &MachineDefinition) -> Result<()> {
     if stored::path(stored::CONVERGED).exists() {
         return Ok(());
     }
     // The checks of a pending file report an invalid one.
-    let Ok(own) = MachineDefinition::new(wanted.node_file.clone()).config() else { return Ok(()) };
+    let Ok(own) = wanted.without_cluster().config() else { return Ok(()) };
     match stored::dropped_disk(&own.host, &stored.cluster, &wanted.cluster) {
         None => stored::write(stored::CONVERGED, ""),
         Some(disk) => Err(anyhow!(

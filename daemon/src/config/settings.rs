@@ -275,7 +275,8 @@ mod tests {
     async fn a_trial_that_is_over_does_not_begin_again_when_the_node_reconnects() {
         let dir = tempfile::tempdir().unwrap();
         let fallback = Some(ConfigFallback { version: 2, files: Vec::new(), left_ms: 0 });
-        let tried = FetchConfigReply { version: 3, files: Vec::new(), fallback };
+        let tried =
+            FetchConfigReply { version: 3, files: Vec::new(), fallback, merges_lists: true };
         let (controller, stop) = (controller(dir.path(), tried), CancellationToken::new());
         let status = controller.status.clone();
         let reconnect = async {
@@ -320,7 +321,7 @@ mod tests {
         let labelled = |zone: &str| {
             let text = format!("machine: {{nodeLabels: {{zone: {zone}}}}}");
             let files = vec![ConfigFile { name: "a.yaml".to_owned(), text }];
-            Some(Arc::new(FetchConfigReply { version: 5, files, fallback: None }.into()))
+            Some(Arc::new(FetchConfigReply { version: 5, files, ..Default::default() }.into()))
         };
         let (source, current) = watch::channel(labelled("a"));
         let controller =

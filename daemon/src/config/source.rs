@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_ok;
+use muster_config::ListRule;
 use muster_messages::node::{FetchConfigReply, FetchConfigRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::limits::MAX_MESSAGE;
-use muster_types::{ConfigVersion, NodeId};
+use muster_types::{ConfigVersion, FeatureLevel, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
 
-use super::agreed::AgreedConfig;
+use super::agreed::{self, AgreedConfig};
 use crate::raft::RaftGroup;
 use crate::status::StatusReader;
 
@@ -38,7 +39,7 @@ pub async fn run(group: RaftGroup, current: CurrentConfig, stop: CancellationTok
     let mut last = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
-        let key = (state.config_version(), state.config_trial());
+        let key = (state.config_version(), state.config_trial(), agreed::list_rule(&state));
         if state.birth().is_some() && last != Some(key) {
             current.send_replace(Some(Arc::new(AgreedConfig::of_state(
                 &state,
@@ -79,7 +80,10 @@ impl WorkerConfigSource {
             if current != epoch {
                 (epoch, last) = (current, None);
             }
-            let wanted = view.map(|view| (view.config_version, view.config_on_trial));
+            let wanted = view.map(|view| {
+                let rule = ListRule::at(FeatureLevel::from(view.feature_level));
+                (view.config_version, view.config_on_trial, rule)
+            });
             let is_over = trial_end.is_some_and(|end| end <= Instant::now());
             let is_due = wanted.is_some() && (wanted != last || is_over);
             if let Some(first) = wanted.filter(|_| is_due).and_then(first_version) {
@@ -90,7 +94,8 @@ impl WorkerConfigSource {
                     None => return,
                     Some(Ok(reply)) => {
                         // A peer may be behind the view, or ahead of it.
-                        last = Some((reply.version, reply.fallback.is_some()));
+                        let rule = ListRule::from_flag(reply.merges_lists);
+                        last = Some((reply.version, reply.fallback.is_some(), rule));
                         let left =
                             reply.fallback.as_ref().map(|f| Duration::from_millis(f.left_ms));
                         trial_end = left.map(|left| Instant::now() + left + TRIAL_MARGIN);
@@ -152,9 +157,13 @@ fn peers_to_ask<T>(peers: &[T], next: usize, is_trial_over: bool) -> &[T] {
 
 /// Returns the version that a cluster is born with, if the cluster view names it. It has no settings, so no
 /// node is asked.
-fn first_version((version, is_on_trial): (u64, bool)) -> Option<FetchConfigReply> {
+fn first_version((version, is_on_trial, rule): (u64, bool, ListRule)) -> Option<FetchConfigReply> {
     let is_first = version <= ConfigVersion::FIRST.0 && !is_on_trial;
-    is_first.then(|| FetchConfigReply { version, ..FetchConfigReply::default() })
+    is_first.then(|| FetchConfigReply {
+        version,
+        merges_lists: rule.merges(),
+        ..FetchConfigReply::default()
+    })
 }
 
 /// Replaces a version on trial by the one before. Returns true if there was one.
@@ -178,10 +187,14 @@ mod tests {
     #[test]
     fn the_version_of_the_birth_is_not_fetched() {
         assert_eq!(
-            first_version((1, false)).map(|first| (first.version, first.files.len())),
+            first_version((1, false, ListRule::Merge))
+                .map(|first| (first.version, first.files.len())),
             Some((1, 0))
         );
-        assert!(first_version((1, true)).is_none() && first_version((2, false)).is_none());
+        assert!(
+            first_version((1, true, ListRule::Merge)).is_none()
+                && first_version((2, false, ListRule::Merge)).is_none()
+        );
     }
 
     /// The bug: a worker that asked the node that was off reverted a confirmed version for some seconds.

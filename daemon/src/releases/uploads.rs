@@ -40,7 +40,7 @@ impl KeptUploads {
                 let config = if revision.version == state.config_version() {
                     agreed::of_state(state)
                 } else {
-                    agreed::parse(&revision.files)
+                    agreed::parse(&revision.files, agreed::list_rule(state))
                 };
                 config
                     .iter()

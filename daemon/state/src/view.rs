@@ -84,7 +84,7 @@ pub fn current_config(state: &ClusterState, now: UnixMillis) -> FetchConfigReply
         left_ms: whole_millis(trial.ends_at.saturating_duration_since(now)),
     });
     let version = state.config_version();
-    FetchConfigReply { version: version.0, files: files(version), fallback }
+    FetchConfigReply { version: version.0, files: files(version), fallback, ..Default::default() }
 }
 
 /// These members with their addresses.

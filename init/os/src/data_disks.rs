@@ -107,7 +107,10 @@ pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>> {
     let stored = MachineDefinition::stored()?;
     let mut all = stored.config()?.host.disks.unwrap_or_default();
     for disk in of_cluster.into_iter().flatten() {
-        if !all.contains(&disk) {
+        // Where lists merge, the cluster's item may be only a part of the stored disk.
+        let is_part =
+            |one: &DataDisk| stored.cluster.list_rule().merges() && one.device == disk.device;
+        if !all.iter().any(|one| *one == disk || is_part(one)) {
             all.push(disk);
         }
     }

@@ -56,6 +56,7 @@ pub fn write_network(config: &HostConfig) -> Result<Vec<String>> {
         kernel_args: _,
         disks: _,
         extensions: _,
+        merged_lists: _,
     } = config;
     let files = network::render(config, &hardware::links()).files;
     let mut changed = Vec::new();

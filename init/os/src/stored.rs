@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail};
 use muster_boot::Digest;
 use muster_config::{
-    ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, NodeConfig, removed_values,
+    ConfigDocument, DEFAULT_STATE_DIR, DataDisk, HostConfig, ListRule, NodeConfig, removed_values,
 };
 use muster_files::PRIVATE_MODE;
 use muster_pki::token::{Token, TokenId};
@@ -128,7 +128,14 @@ impl std::fmt::Debug for MachineDefinition {
 impl MachineDefinition {
     /// That of a machine that has no cluster yet.
     pub fn new(node_file: String) -> Self {
-        Self { node_file, cluster: HostConfig::default() }
+        Self { node_file, cluster: HostConfig::empty(ListRule::Merge) }
+    }
+
+    /// Returns the definition with only `node.yaml`, whose lists keep the meaning that they have in the cluster.
+    #[must_use]
+    pub fn without_cluster(&self) -> Self {
+        let cluster = HostConfig::empty(self.cluster.list_rule());
+        Self { node_file: self.node_file.clone(), cluster }
     }
 
     /// Returns `None` for a machine without `node.yaml`.
@@ -170,6 +177,7 @@ impl MachineDefinition {
             }
         });
         let document = parsed.map_err(|error| anyhow!(error.in_file(NODE_FILE)))?;
+        let document = document.with_rule(self.cluster.list_rule());
         Ok(document.on_machine(&machine_ids()).for_member(member_role()))
     }
 
@@ -186,14 +194,17 @@ impl MachineDefinition {
         let config =
             self.document()?.effective(&name).map_err(|error| anyhow!(error.in_file(NODE_FILE)))?;
         check_for_os(&config)?;
-        let own = config.host.clone().with(self.cluster.clone());
-        Ok(NodeConfig { host: PlatformFacts::read().under(own, is_member())?, ..config })
+        let own = PlatformFacts::read().under(config.host.clone(), is_member())?;
+        let host = own.with_cluster(&self.cluster).map_err(anyhow::Error::msg)?;
+        Ok(NodeConfig { host, ..config })
     }
 
     /// Returns the paths of the settings, disks and interfaces that this machine loses with another `node.yaml`.
     pub fn removals(&self, wanted: &Self) -> Result<Vec<String>> {
         let read = |definition: &Self| -> Result<_> {
-            let config = Self::new(definition.node_file.clone()).config()?;
+            let definition =
+                Self { node_file: definition.node_file.clone(), ..self.without_cluster() };
+            let config = definition.config()?;
             let written =
                 definition.document()?.machine_section(&definition.node_file, &config.name);
             Ok((written, serde_json::json!(config.host.as_written())))

@@ -7,7 +7,7 @@ use muster_types::kubernetes::API_SERVER_PORT;
 
 use super::fields::api_access::{ENDPOINT, VIP, VLAN_VIP};
 use super::fields::os::{INTERFACE_NAME, INTERFACES};
-use super::tree::YamlNode;
+use super::tree::{Value, YamlNode};
 use super::value::HostPort;
 
 /// Floating addresses, each with the name of its interface. Without one, the subnet selects the interface.
@@ -77,6 +77,19 @@ impl ApiAccess {
 pub(super) fn is_only_floating(item: &YamlNode) -> bool {
     let others = ["dhcp", "addresses", "mtu", "routes", "vlans", "bond", "bridge"];
     item.at("vip").is_some() && others.iter().all(|key| item.at(key).is_none())
+}
+
+/// Removes the floating addresses from a document, and the items that have nothing else.
+pub(super) fn remove_floating(document: &mut YamlNode) {
+    let Some(Value::List(items)) = document.at_mut(INTERFACES.path()).map(|node| &mut node.value)
+    else {
+        return;
+    };
+    items.retain(|item| !is_only_floating(item));
+    for item in items {
+        item.remove("vip");
+        item.items_mut("vlans").iter_mut().for_each(|vlan| vlan.remove("vip"));
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Keys without a value that widen a selector or remove a setting, as an unset variable of a template leaves them.
+//! Keys without a value, as an unset variable of a template leaves them. They would widen a selector, remove a setting
+//! or choose its default.
 //!
 //! New input must have none. They are no problem of parsing, because stored documents may have them.
 
@@ -10,10 +11,12 @@ use super::tree::{self, MAX_SHOWN_KEY, Value, YamlNode, child_path};
 /// Completes the place of a key of a patch without any text after it.
 pub const BLANK_VALUE: &str = "has no value; give it one, or write null to remove the setting";
 
+const BLANK_SETTING: &str = "has no value; give it one, or remove the key";
+
 const BLANK_CONDITION: &str =
     "is empty, so it selects regardless of this condition; give it a value, or remove the key";
 
-/// Returns the blank conditions of a document, and the blank values of its patches.
+/// Returns the blank conditions of a document, and its keys without a value.
 pub fn blanks(text: &str) -> Vec<ConfigProblem> {
     let mut read = Problems::default();
     tree::load(text, &mut read).map_or_default(|root| find(&root, &read))
@@ -23,9 +26,9 @@ pub fn blanks(text: &str) -> Vec<ConfigProblem> {
 pub(super) fn find(root: &YamlNode, read: &Problems) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     find_conditions(root, "", &mut found);
-    for (line, path) in read.blanks.iter().filter(|(_, path)| is_in_patch(path)) {
+    for (line, path) in &read.blanks {
         if found.iter().all(|known| known.path != *path) {
-            let message = BLANK_VALUE.to_owned();
+            let message = if is_in_patch(path) { BLANK_VALUE } else { BLANK_SETTING }.to_owned();
             found.push(ConfigProblem { line: *line, path: path.clone(), message });
         }
     }
@@ -93,6 +96,7 @@ patches:
         let blanks = config.blanks();
         let paths: Vec<_> = blanks.iter().filter_map(|line| line.split(": ").nth(1)).collect();
         let expected = [
+            "machine.sysctls",
             "machine.network.interfaces[0].deviceSelector.hardwareAddr",
             "patches[0].match.labels.zone",
             "patches[0].match.name",

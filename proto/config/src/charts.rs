@@ -289,7 +289,7 @@ mod tests {
             redact(&files),
             settings.clone().redacted().values(),
             settings,
-            settings_of_worker(&files, &name),
+            settings_of_worker(&files, &name, crate::ListRule::Merge),
         );
         assert!(!format!("{shown:?}").contains("hunter2") && shown.0["a.yaml"].contains("1.2.3"));
         assert!(ClusterConfig::parse(&shown.0).unwrap_err().to_string().contains("is redacted"));
@@ -378,7 +378,7 @@ mod tests {
             .map(|more| files(&format!("helmCharts: {{web: {{{WEB}{more}}}}}")));
         let loses = |before: &ConfigFiles, after: &ConfigFiles| {
             let nodes = [("a".parse().unwrap(), Role::ControlPlane)];
-            removed_settings(before, after, &nodes)
+            removed_settings(before, after, &nodes, crate::ListRule::Merge)
                 .iter()
                 .any(|line| line.contains("release web/web"))
         };

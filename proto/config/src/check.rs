@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::field::{Content, FieldDefinition, Patchability};
 use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
+use super::lists::{DIRECTIVE, Directive};
 use super::object;
 use super::problem::Problems;
 use super::schema::ConfigSchema;
@@ -46,7 +47,7 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    fn map(&mut self, pairs: &mut [Pair], map: &Map, path: &str) {
+    fn map<'p>(&mut self, pairs: impl IntoIterator<Item = &'p mut Pair>, map: &Map, path: &str) {
         for pair in pairs {
             let shown = sanitize_within(&pair.key, MAX_SHOWN_KEY);
             let here = child_path(path, &shown);
@@ -66,11 +67,14 @@ impl Checker<'_> {
             (Shape::Map(map) | Shape::PatchMapping { map, .. }, Value::Map(pairs)) => {
                 self.map(pairs, map, path);
             }
-            (Shape::MappingList { max, of, .. }, Value::List(items)) => {
+            (Shape::MappingList { entry, max, of }, Value::List(items)) => {
                 self.length(node.line, items, *max, path);
-                self.items(items, path, |checker, item, path| match &mut item.value {
-                    Value::Map(pairs) => checker.map(pairs, of, path),
-                    _ => checker.wrong_type(item, &describe_map(of), path),
+                self.items(items, path, |checker, item, path| {
+                    checker.directive(item, entry, path);
+                    let Value::Map(pairs) = &mut item.value else {
+                        return checker.wrong_type(item, &describe_map(of), path);
+                    };
+                    checker.map(pairs.iter_mut().filter(|pair| pair.key != DIRECTIVE), of, path);
                 });
             }
             (Shape::Value(entry), _) => self.value(node, entry, path),
@@ -79,6 +83,26 @@ impl Checker<'_> {
             }
             (Shape::MappingList { .. }, _) => self.wrong_type(node, "a list", path),
         }
+    }
+
+    /// Checks the `$patch` of an item, if it has one.
+    fn directive(&mut self, item: &YamlNode, list: &FieldDefinition, path: &str) {
+        let Some(written) = item.written_at(DIRECTIVE) else { return };
+        self.problems.needs_merging = true;
+        let keys = list.identity_keys();
+        let has_identity = keys.iter().any(|key| item.get(key).is_some());
+        let message = match Directive::of(item) {
+            _ if keys.is_empty() => "has no use here: this list is always replaced".to_owned(),
+            None => "must be `delete` or `replace`".to_owned(),
+            Some(Directive::Replace) if item.pairs().len() == 1 => return,
+            Some(_) if has_identity => return,
+            Some(Directive::Delete) => format!("needs the `{}` of the item to delete", keys[0]),
+            Some(Directive::Replace) => format!(
+                "needs the `{}` of the item to replace; to replace the list, make it an item of its own",
+                keys[0]
+            ),
+        };
+        self.problems.add(written.line, &child_path(path, DIRECTIVE), message);
     }
 
     fn value(&mut self, node: &mut YamlNode, entry: &FieldDefinition, path: &str) {
@@ -245,7 +269,10 @@ impl Checker<'_> {
             .and_then(|()| secret(text))
             .and_then(|()| kind.parse(text));
         match parsed {
-            Ok(leaf) => node.value = Value::Leaf(leaf),
+            Ok(mut leaf) => {
+                leaf.quoted = *quoted;
+                node.value = Value::Leaf(leaf);
+            }
             Err(message) => self.problems.add(node.line, path, message),
         }
     }
@@ -336,6 +363,10 @@ impl Checker<'_> {
     /// Suggestion for an unknown field: the reason if this document, or a patch, cannot have it, the
     /// nearest field of the same mapping, else a field of that name elsewhere, else the known fields.
     fn suggestion(&self, key: &str, map: &Map, path: &str) -> String {
+        if key == DIRECTIVE {
+            return ": only an item of a list can have it; to remove a field, write null"
+                .to_owned();
+        }
         if let Some(reason) = self.elsewhere(key, path).or_else(|| self.not_patchable(key, path)) {
             return format!(": {reason}");
         }

@@ -1,7 +1,7 @@
 //! The configuration that all nodes of a cluster agree on, and what it means for one node.
 //!
-//! It is a set of files that count as one document: their mappings are merged, and no value may be in
-//! two of them. Their patches follow, in the order of the files' names.
+//! It is a set of files that count as one document: their mappings and their lists with identities are merged,
+//! and no value may be in two of them. Their patches follow, in the order of the files' names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
@@ -22,24 +22,28 @@ use super::fields::settings::{
     FILE_CONTENT, FILE_MODE, FILE_PATH, FILES, GATES, LABELS, RELEASE_KEYS, RELEASE_THRESHOLD,
     SYSCTLS,
 };
-use super::host_config::check_host;
+use super::host_lists;
 use super::kubernetes::{KubernetesSettings, check_bind_addresses, refused_flags, refused_labels};
 use super::limits::{MAX_BYTES, MAX_CONFIG_FILES};
+use super::list_rules::{self, Deletion, KnownItems};
+use super::lists::{self, ListRule, MERGED_LISTS};
 use super::manifests::{self, Manifest};
 use super::os::HostConfig;
-use super::patches::Patches;
+use super::patches::{Patch, Patches};
 use super::problem::{ConfigError, ConfigProblem, Problems};
 use super::registry_config;
 use super::rules;
 use super::snapshot_store::{self, SnapshotStore};
 use super::snapshots::SnapshotSchedule;
-use super::telemetry::{self, TelemetrySettings};
+use super::source::to_json;
+use super::telemetry::TelemetrySettings;
 use super::tree::child_path;
-use super::tree::{self, Value, YamlNode};
+use super::tree::{self, Pair, Value, YamlNode};
 use muster_types::gate::Gate;
 use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, HelmChart, ManifestObject};
 use muster_types::text::short_lines;
 use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
+use serde_json::Value as Json;
 
 /// Feature level from which nodes read anchors, merge keys, a final `---` and quoted numbers.
 const SYNTAX_LEVEL: FeatureLevel = FeatureLevel(5);
@@ -51,8 +55,13 @@ pub struct ClusterConfig {
     /// The name of each file with its patches, in the order of the names.
     patches: Vec<(String, Patches)>,
     has_newer_syntax: bool,
+    /// The files are valid only where lists merge.
+    needs_merging: bool,
+    list_rule: ListRule,
     /// Each with the name of its file.
     blanks: Vec<(String, ConfigProblem)>,
+    /// Each with the name of its file.
+    deletions: Vec<(String, Deletion)>,
 }
 
 /// The settings of one node.
@@ -114,28 +123,43 @@ impl ClusterConfig {
     /// Reads the files and reports every problem in them.
     pub fn parse(files: &ConfigFiles) -> Result<Self, ConfigFilesError> {
         let mut found = Self::default();
-        let mut errors = Vec::new();
         let mut origins = BTreeMap::new();
+        let mut known = KnownItems::default();
+        let mut problems_by_file = BTreeMap::new();
         let mut bytes = 0;
         for (name, text) in files {
             bytes += text.len();
-            let mut problems = Problems::default();
-            check_bounds(name, files.len(), bytes, &mut problems);
-            let file = if problems.is_empty() { read(text, &mut problems) } else { None };
-            if let Some((base, patches, blanks)) = file {
-                found.blanks.extend(blanks.into_iter().map(|blank| (name.clone(), blank)));
-                found.base.merge_disjoint(&base, "", &mut |path, line| {
-                    let first = origins.get(path).cloned().unwrap_or_default();
-                    problems.add(line, path, format!("is set in {first} too"));
-                });
-                remember(&base, "", name, &mut origins);
-                found.patches.push((name.clone(), patches));
-            }
+            let problems: &mut Problems = problems_by_file.entry(name).or_default();
+            check_bounds(name, files.len(), bytes, problems);
+            let file = if problems.is_empty() { read(text, problems) } else { None };
+            let Some((base, patches, blanks)) = file else { continue };
+            found.blanks.extend(blanks.into_iter().map(|blank| (name.clone(), blank)));
+            let deletions = known.check(&base, "", &CLUSTER_CONFIG, problems);
+            found.deletions.extend(deletions.into_iter().map(|one| (name.clone(), one)));
+            found.needs_merging |= lists::lists_in("")
+                .any(|list| [&found.base, &base].iter().all(|it| it.at(list.path()).is_some()));
+            lists::add_file(&mut found.base, &base, &mut |place, line| {
+                let first = origins.get(place).cloned().unwrap_or_default();
+                problems.add(line, place, format!("is set in {first} too"));
+            });
+            remember(&base, "", "", name, &mut origins);
+            found.patches.push((name.clone(), patches));
+        }
+        // A patch may change an item of any file.
+        for (name, patches) in &found.patches {
+            let Some(problems) = problems_by_file.get_mut(name) else { continue };
+            let deletions = patches.check_items(&mut known, &CLUSTER_CONFIG, problems);
+            found.deletions.extend(deletions.into_iter().map(|one| (name.clone(), one)));
+        }
+        let mut errors = Vec::new();
+        for (name, problems) in problems_by_file {
             found.has_newer_syntax |= problems.has_newer_syntax;
+            found.needs_merging |= problems.needs_merging;
             if let Err(error) = problems.finish(Some(())) {
                 errors.push((name.clone(), error));
             }
         }
+        found.resolve_base();
         // The keys and the threshold may be in different files.
         let mut problems = Problems::default();
         rules::release_threshold(&found.base, &mut problems);
@@ -156,30 +180,126 @@ impl ClusterConfig {
         if errors.is_empty() { Ok(found) } else { Err(ConfigFilesError(errors)) }
     }
 
+    /// Removes the directives of the files, except those that reach `node.yaml`.
+    fn resolve_base(&mut self) {
+        for list in lists::lists_in("").filter(|list| !HostConfig::has(list.path())) {
+            lists::resolve_list(&mut self.base, list);
+        }
+    }
+
+    /// Returns the configuration as a cluster with this rule reads it. [`Self::parse`] gives [`ListRule::Merge`].
+    #[must_use]
+    pub fn with_rule(mut self, rule: ListRule) -> Self {
+        self.list_rule = if self.needs_merging { ListRule::Merge } else { rule };
+        self
+    }
+
+    pub fn list_rule(&self) -> ListRule {
+        self.list_rule
+    }
+
+    fn labels(&self, name: &NodeName, role: Role) -> BTreeMap<String, String> {
+        let only_labels = |layer: &YamlNode| {
+            let mut copy = YamlNode::mapping(layer.line);
+            for path in ["machine", LABELS.path()] {
+                let node = layer.written_at(path);
+                if let Some(node) = node.filter(|node| path == LABELS.path() || !node.is_map()) {
+                    copy.set(path, node.clone());
+                }
+            }
+            copy
+        };
+        let mut tree = only_labels(&self.base);
+        // A patch that selects by label sets none.
+        for patch in self.selecting(name, role, &BTreeMap::new()) {
+            tree.merge(&only_labels(&patch.change));
+        }
+        LABELS.find(&tree).unwrap_or_default()
+    }
+
+    fn selecting(
+        &self,
+        name: &NodeName,
+        role: Role,
+        labels: &BTreeMap<String, String>,
+    ) -> Vec<&Patch> {
+        let patches = self.patches.iter().flat_map(|(_, patches)| patches.of_name(name));
+        patches.filter(|patch| patch.selects(role, labels)).collect()
+    }
+
+    /// Returns the document of a node after all patches. Only the lists that `node.yaml` has too keep their directives.
+    pub(super) fn merged(&self, name: &NodeName, role: Role) -> YamlNode {
+        let mut tree = self.base.clone();
+        for patch in self.selecting(name, role, &self.labels(name, role)) {
+            lists::apply(&mut tree, &patch.change, self.list_rule);
+        }
+        for list in lists::lists_in("") {
+            if !HostConfig::has(list.path()) {
+                lists::resolve_list(&mut tree, list);
+            } else if let Some(Value::List(items)) =
+                tree.at_mut(list.path()).map(|it| &mut it.value)
+            {
+                items.retain(|it| lists::is_instruction(list, it) || lists::is_complete(list, it));
+            }
+        }
+        tree
+    }
+
+    /// Returns the document of a node after all patches, without the defaults. It may have secrets.
+    pub fn document(&self, name: &NodeName, role: Role) -> Json {
+        let mut tree = self.merged(name, role);
+        lists::resolve(&mut tree);
+        to_json(&tree.unparsed())
+    }
+
+    /// Returns a line for each mistake that only the sum of a node's lists has.
+    pub fn merge_problems(&self, nodes: &[(NodeName, Role)]) -> BTreeSet<String> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for node @ (name, role) in nodes {
+            groups.entry(self.selected(name, *role)).or_default().push(node);
+        }
+        let mut lines = BTreeSet::new();
+        for group in groups.values() {
+            let (name, role) = group[0];
+            let mut tree = self.merged(name, *role);
+            lists::resolve(&mut tree);
+            let mut problems = Problems::default();
+            list_rules::check_merged(&tree, &mut problems);
+            for problem in problems.finish(Some(())).err().into_iter().flat_map(|it| it.problems) {
+                let ConfigProblem { path, message, .. } = problem;
+                lines.insert(format!("with all patches of {name}, {path} {message}"));
+            }
+        }
+        lines
+    }
+
+    /// Returns a line for each deletion that finds no item, unless the stored version has that deletion too.
+    pub fn new_idle_deletions(&self, stored: &Self) -> Vec<String> {
+        let known: BTreeSet<_> = stored.deletions.iter().map(|(_, one)| &one.item).collect();
+        let new = self.deletions.iter().filter(|(_, one)| !known.contains(&one.item));
+        new.filter_map(|(file, one)| Some(format!("{file}:{}", one.problem.as_ref()?))).collect()
+    }
+
     /// Returns the settings of a node.
     pub fn settings(&self, name: &NodeName, role: Role) -> NodeSettings {
-        let patches = || self.patches.iter().flat_map(|(_, patches)| patches.of_name(name));
-        let merged = |labels: &BTreeMap<String, String>| {
-            let mut tree = self.base.clone();
-            for patch in patches().filter(|patch| patch.selects(role, labels)) {
-                tree.merge(&patch.change);
-            }
-            tree
-        };
-        // A patch that selects by label sets none.
-        let labels = LABELS.find(&merged(&BTreeMap::new())).unwrap_or_default();
-        let tree = merged(&labels);
+        let labels = self.labels(name, role);
+        let mut tree = self.merged(name, role);
+        let merged_lists = self.list_rule.merges().then(|| host_lists::merged_lists(&tree));
+        lists::resolve(&mut tree);
         let items = tree.at(FILES.path()).map_or(&[][..], YamlNode::items);
         let file = |item: &YamlNode| {
             let file =
                 ManagedFile { content: FILE_CONTENT.find(item)?, mode: FILE_MODE.find(item)? };
             Some((FILE_PATH.find(item)?, file))
         };
-        let mut host = HostConfig::read(&tree);
-        // A list with only floating addresses leaves the interfaces of the list before it.
-        let selected = patches().filter(|patch| patch.selects(role, &labels));
-        let layers = [&self.base].into_iter().chain(selected.map(|patch| &patch.change));
-        if host.interfaces.is_none() && !ApiAccess::read(&tree).floating.is_empty() {
+        let mut host = HostConfig { merged_lists, ..HostConfig::read(&tree) };
+        // Where lists replace, one with only floating addresses leaves the interfaces of the list before it.
+        if !self.list_rule.merges()
+            && host.interfaces.is_none()
+            && !ApiAccess::read(&tree).floating.is_empty()
+        {
+            let patches = self.selecting(name, role, &labels).into_iter();
+            let layers = [&self.base].into_iter().chain(patches.map(|patch| &patch.change));
             host.interfaces =
                 layers.fold(None, |before, layer| HostConfig::read(layer).interfaces.or(before));
         }
@@ -220,6 +340,7 @@ impl ClusterConfig {
         let mut objects = manifests::read(&self.base).flat_map(|(one, _)| one.inline_objects());
         let least =
             if objects.any(|one| one.has_newer_form()) { ManifestObject::LEVEL } else { least };
+        let least = if self.needs_merging { least.max(MERGED_LISTS) } else { least };
         patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(least, Ord::max)
     }
 
@@ -344,7 +465,7 @@ impl ClusterConfig {
         access
     }
 
-    /// Returns a line for each blank condition of a selector, and for each blank value in a patch.
+    /// Returns a line for each blank condition of a selector, and for each key without a value.
     pub fn blanks(&self) -> Vec<String> {
         self.new_blanks(&Self::default())
     }
@@ -363,19 +484,20 @@ impl ClusterConfig {
     }
 
     /// Reads the valid parts of files, which may be redacted.
-    pub(super) fn unchecked(files: &ConfigFiles) -> Self {
+    pub fn unchecked(files: &ConfigFiles) -> Self {
         let mut config = Self::default();
         for (file, text) in files {
             let (base, patches, _) = read(text, &mut Problems::default()).unwrap_or_default();
-            config.base.merge_disjoint(&base, "", &mut |_, _| {});
+            lists::add_file(&mut config.base, &base, &mut |_, _| {});
             config.patches.push((file.clone(), patches));
         }
+        config.resolve_base();
         config
     }
 
     /// Returns, for each file, which of its patches select a node.
     pub(super) fn selected(&self, name: &NodeName, role: Role) -> Vec<Vec<bool>> {
-        let labels = self.settings(name, role).labels;
+        let labels = self.labels(name, role);
         let of_file = |(_, patches): &(String, Patches)| {
             let selecting: Vec<_> =
                 patches.of_name(name).filter(|patch| patch.selects(role, &labels)).collect();
@@ -391,7 +513,7 @@ impl ClusterConfig {
     pub fn unused_patches(&self, nodes: &[(NodeName, Role)]) -> Vec<String> {
         let mut used = BTreeSet::new();
         for (name, role) in nodes {
-            let labels = self.settings(name, *role).labels;
+            let labels = self.labels(name, *role);
             for (file, patches) in &self.patches {
                 let selecting = patches.of_name(name).filter(|patch| patch.selects(*role, &labels));
                 used.extend(selecting.map(|patch| (file, patch.change.line)));
@@ -496,29 +618,39 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches, Vec<C
     let blanks = blanks::find(&root, problems);
     check::document(&mut root, &CLUSTER_CONFIG, &|_| Ok(()), problems);
     let patches = Patches::read(&root, &CLUSTER_CONFIG, problems);
-    rules::missing_in_items(&CLUSTER_CONFIG, &root, "", "", problems);
-    rules::files(&root, "", problems);
-    check_host(&root, "", problems);
-    telemetry::check_destinations(&root, "", problems);
+    rules::missing_in_patches(&CLUSTER_CONFIG, &root, problems);
     check_bind_addresses(&root, problems);
-    manifests::check_names(&root, problems);
-    components::check(&root, problems);
+    let items = list_rules::without_instructions(&root);
+    manifests::check_names(&items, problems);
+    components::check(&items, problems);
     snapshot_store::check(&root, problems);
     root.remove(PATCHES.path());
     Some((root, patches, blanks))
 }
 
-/// Records the file that has each value.
-fn remember(node: &YamlNode, path: &str, file: &str, origins: &mut BTreeMap<String, String>) {
+/// Records the file that has each value, by the place that [`lists::add_file`] names.
+fn remember(
+    node: &YamlNode,
+    path: &str,
+    place: &str,
+    file: &str,
+    origins: &mut BTreeMap<String, String>,
+) {
     match &node.value {
         Value::Null => {}
         Value::Map(pairs) => {
-            for pair in pairs {
-                remember(&pair.node, &child_path(path, &pair.key), file, origins);
+            for Pair { key, node, .. } in pairs {
+                remember(node, &child_path(path, key), &child_path(place, key), file, origins);
+            }
+        }
+        Value::List(items) if let Some(list) = lists::list_at(path) => {
+            for item in items {
+                let place = format!("{place}[{}]", lists::identity(list, item).unwrap_or_default());
+                remember(item, &lists::item_scope(list), &place, file, origins);
             }
         }
         Value::Scalar { .. } | Value::Leaf(_) | Value::List(_) => {
-            origins.entry(path.to_owned()).or_insert_with(|| file.to_owned());
+            origins.entry(place.to_owned()).or_insert_with(|| file.to_owned());
         }
     }
 }

@@ -13,6 +13,8 @@ use super::fields::cluster::FOUNDERS;
 use super::fields::machine::{HOSTNAME, ROLE, TOKEN};
 use super::fields::patches::{PATCH, PATCHES};
 use super::limits::MAX_BYTES;
+use super::list_rules::{self, KnownItems};
+use super::lists::{self, ListRule};
 use super::patches::{Patch, Patches};
 use super::problem::{ConfigError, ConfigProblem, Problems};
 use super::rules;
@@ -30,6 +32,9 @@ pub struct ConfigDocument {
     blanks: Vec<ConfigProblem>,
     /// The role that the cluster has given this machine.
     member_role: Option<Role>,
+    /// The file is valid only where lists merge.
+    needs_merging: bool,
+    list_rule: ListRule,
 }
 
 impl ConfigDocument {
@@ -76,9 +81,19 @@ impl ConfigDocument {
             return None;
         }
         let patches = Patches::read(&root, &NODE_FILE, problems);
-        rules::check(&root, problems);
+        rules::check(&list_rules::without_instructions(&root), problems);
+        let mut known = KnownItems::default();
+        known.check(&root, "", &NODE_FILE, problems);
+        patches.check_items(&mut known, &NODE_FILE, problems);
         root.remove(PATCHES.path());
-        let document = Self { base: root, patches, blanks, member_role: None };
+        let document = Self {
+            base: root,
+            patches,
+            blanks,
+            member_role: None,
+            needs_merging: problems.needs_merging,
+            list_rule: ListRule::Merge,
+        };
         // A patched node can only be checked once every single field is valid.
         if problems.is_empty() {
             document.check_named_nodes(problems);
@@ -92,7 +107,11 @@ impl ConfigDocument {
     /// When the patches that select this name remove a required field or contradict each other.
     pub fn effective(&self, name: &NodeName) -> Result<NodeConfig, ConfigError> {
         let mut problems = Problems::default();
-        let patched = self.patched(name);
+        let patched = if self.member_role.is_some() {
+            self.patched_leniently(name)
+        } else {
+            self.patched(name)
+        };
         rules::hostname(&patched, name, &mut problems);
         let checked = rules::check(&patched, &mut problems);
         let config = checked.map(|document| NodeConfig::read(document, name.clone()));
@@ -113,9 +132,10 @@ impl ConfigDocument {
         let (mut tree, selecting) = (root.clone(), self.selecting(name));
         for (patch, change) in self.patches.all().zip(changes) {
             if selecting.iter().any(|one| std::ptr::eq(*one, patch)) {
-                tree.merge(change);
+                lists::apply(&mut tree, change, self.list_rule);
             }
         }
+        lists::resolve(&mut tree);
         tree.remove_at(TOKEN.path());
         tree.remove_at("machine.ca");
         tree.get("machine").map_or_default(to_json)
@@ -162,6 +182,13 @@ impl ConfigDocument {
         Self { member_role, ..self }
     }
 
+    /// Returns the document as a member of a cluster with this rule reads it. A new machine merges its lists.
+    #[must_use]
+    pub fn with_rule(self, rule: ListRule) -> Self {
+        let list_rule = if self.needs_merging { ListRule::Merge } else { rule };
+        Self { list_rule, ..self }
+    }
+
     /// The patches that select the name, in file order. Those that select by role see the role set by the base and
     /// the name-only patches.
     fn selecting(&self, name: &NodeName) -> Vec<&Patch> {
@@ -177,11 +204,29 @@ impl ConfigDocument {
 
     /// The base with every patch that selects the name.
     fn patched(&self, name: &NodeName) -> YamlNode {
+        self.patched_by(name, self.list_rule)
+    }
+
+    fn patched_by(&self, name: &NodeName, rule: ListRule) -> YamlNode {
         let mut tree = self.base.clone();
         for patch in self.selecting(name) {
-            tree.merge(&patch.change);
+            lists::apply(&mut tree, &patch.change, rule);
         }
+        lists::resolve(&mut tree);
         tree
+    }
+
+    /// Like [`Self::patched`], but lists replace if their sum contradicts itself. A member's file may be from a time
+    /// when they did, and must keep opening.
+    fn patched_leniently(&self, name: &NodeName) -> YamlNode {
+        let tree = self.patched(name);
+        let mut problems = Problems::default();
+        list_rules::check_merged(&tree, &mut problems);
+        if problems.is_empty() || self.needs_merging {
+            tree
+        } else {
+            self.patched_by(name, ListRule::Replace)
+        }
     }
 
     /// Checks the configuration of every node that the document names.
@@ -196,7 +241,7 @@ impl ConfigDocument {
             alike.entry(self.patches.indexes_of(name)).or_default().push(name);
         }
         for names in alike.values() {
-            let patched = self.patched(names[0]);
+            let patched = self.patched_leniently(names[0]);
             rules::check(&patched, problems);
             for name in names {
                 rules::hostname(&patched, name, problems);

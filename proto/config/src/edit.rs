@@ -4,13 +4,18 @@
 //! again: if it does not mean what the patch asks for, the file is rewritten, without comments.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use saphyr_parser::{Event, Parser, Span};
+use serde_json::Value as Json;
 
-use muster_types::ConfigFiles;
+use muster_types::{ConfigFiles, OBJECT_FILE};
 
+use super::field::FieldDefinition;
+use super::lists;
 use super::problem::{ConfigError, Problems};
-use super::tree::{self, Pair, Value, YamlNode};
+use super::source::to_json;
+use super::tree::{self, Pair, Value, YamlNode, child_path};
 use super::write;
 
 /// Name of the file for what is in no file yet.
@@ -34,7 +39,8 @@ pub fn merge_patch(files: &ConfigFiles, patch: &str) -> Result<ConfigFiles, Conf
     }
     let trees = changed.values().map(|text| tree::load(text, &mut Problems::default()));
     let trees: Vec<_> = trees.map(Option::unwrap_or_default).collect();
-    let parts = distribute(&patch, &trees.iter().map(Some).collect::<Vec<_>>());
+    let object_file = changed.keys().position(|name| name == OBJECT_FILE);
+    let parts = distribute(&patch, "", &trees.iter().map(Some).collect::<Vec<_>>(), object_file);
     for ((text, tree), part) in changed.values_mut().zip(&trees).zip(parts) {
         if let Some(part) = part {
             *text = edit(text, tree, &part);
@@ -44,15 +50,26 @@ pub fn merge_patch(files: &ConfigFiles, patch: &str) -> Result<ConfigFiles, Conf
 }
 
 /// Divides a patch among the files. `places` has the patched value in each file, if the file has it.
-fn distribute(patch: &YamlNode, places: &[Option<&YamlNode>]) -> Vec<Option<YamlNode>> {
+fn distribute(
+    patch: &YamlNode,
+    section: &str,
+    places: &[Option<&YamlNode>],
+    object_file: Option<usize>,
+) -> Vec<Option<YamlNode>> {
     let mut parts = vec![Vec::new(); places.len()];
     let Value::Map(changes) = &patch.value else { return vec![None; places.len()] };
     for change in changes {
         let below: Vec<_> =
             places.iter().map(|place| place.and_then(|n| n.get(&change.key))).collect();
         let has_section = below.iter().any(|found| found.is_some_and(YamlNode::is_map));
+        let field = child_path(section, &change.key);
         let of_files = if change.node.is_map() && has_section {
-            distribute(&change.node, &below)
+            distribute(&change.node, &field, &below, object_file)
+        } else if let Some(list) = lists::list_at(&field)
+            && !change.node.items().is_empty()
+            && below.iter().any(Option::is_some)
+        {
+            distribute_items(list, &change.node, &below, object_file)
         } else {
             // The first file that has the value keeps it, the others lose it.
             let first = below.iter().position(Option::is_some);
@@ -71,6 +88,36 @@ fn distribute(patch: &YamlNode, places: &[Option<&YamlNode>]) -> Vec<Option<Yaml
         (!pairs.is_empty()).then_some(YamlNode { line: patch.line, value: Value::Map(pairs) })
     };
     parts.into_iter().map(part).collect()
+}
+
+/// Divides a new list among the files. An item stays in the file that has it. A new item goes to an operator's file,
+/// because the next change of the MusterConfig object replaces `object_file`.
+fn distribute_items(
+    list: &FieldDefinition,
+    new: &YamlNode,
+    places: &[Option<&YamlNode>],
+    object_file: Option<usize>,
+) -> Vec<Option<YamlNode>> {
+    let mut owners = BTreeMap::new();
+    for (index, place) in places.iter().enumerate().rev() {
+        let items = place.map_or(&[][..], YamlNode::items);
+        owners.extend(items.iter().map(|item| (lists::identity(list, item), index)));
+    }
+    let own_files = || (0..places.len()).filter(|index| Some(*index) != object_file);
+    let with_list = own_files().find(|index| places[*index].is_some());
+    let home = with_list.or_else(|| own_files().next()).unwrap_or(0);
+    let mut parts = vec![Vec::new(); places.len()];
+    for item in new.items() {
+        let owner = owners.get(&lists::identity(list, item)).copied().unwrap_or(home);
+        parts[owner].push(item.clone());
+    }
+    let of_file = |(items, place): (Vec<_>, Option<&YamlNode>)| {
+        let value = if items.is_empty() { Value::Null } else { Value::List(items) };
+        let part = YamlNode { line: new.line, value };
+        let is_unchanged = place.map_or(Json::Null, to_json) == to_json(&part);
+        (!is_unchanged).then_some(part)
+    };
+    parts.into_iter().zip(places.iter().copied()).map(of_file).collect()
 }
 
 /// Applies a patch to the text of one file, whose tree is `before`.
@@ -99,8 +146,8 @@ fn means_the_same(one: &YamlNode, other: &YamlNode) -> bool {
                 let found = node.get(&pair.key);
                 found.map_or(is_absent, |found| means_the_same(found, &pair.node))
             };
-            pairs(one).iter().all(|pair| is_in(other, pair))
-                && pairs(other).iter().all(|pair| is_in(one, pair))
+            one.pairs().iter().all(|pair| is_in(other, pair))
+                && other.pairs().iter().all(|pair| is_in(one, pair))
         }
         (Value::List(one), Value::List(other)) => {
             one.len() == other.len() && one.iter().zip(other).all(|(a, b)| means_the_same(a, b))
@@ -110,10 +157,6 @@ fn means_the_same(one: &YamlNode, other: &YamlNode) -> bool {
         }
         _ => false,
     }
-}
-
-fn pairs(node: &YamlNode) -> &[Pair] {
-    if let Value::Map(pairs) = &node.value { pairs } else { &[] }
 }
 
 /// An entry of a mapping in block style: each key begins a line.
@@ -174,13 +217,13 @@ impl<'a> Editor<'a> {
     fn change(&mut self, entries: &[Entry], end: usize, before: &YamlNode, patch: &YamlNode) {
         let mut new = Vec::new();
         let ends = |index: usize| entries.get(index + 1).map_or(end, |next| next.line);
-        for change in pairs(patch) {
+        for change in patch.pairs() {
             let found = entries.iter().position(|entry| entry.key == change.key);
             let Some((index, entry)) = found.map(|index| (index, &entries[index])) else {
                 new.push(change.clone());
                 continue;
             };
-            let old = pairs(before).iter().find(|pair| pair.key == change.key);
+            let old = before.pairs().iter().find(|pair| pair.key == change.key);
             let mut node = old.map_or_default(|old| old.node.clone());
             let last = self.last_line(entry, ends(index));
             match (&change.node.value, &entry.value) {
@@ -208,7 +251,7 @@ impl<'a> Editor<'a> {
         // Null removes, and there is nothing to remove.
         let mut added = YamlNode { line: 0, value: Value::Map(Vec::new()) };
         added.merge(entries);
-        let text: String = pairs(&added).iter().map(|pair| write::entry(pair, column)).collect();
+        let text: String = added.pairs().iter().map(|pair| write::entry(pair, column)).collect();
         self.edits.push((at, at, text));
     }
 

@@ -41,6 +41,7 @@ pub struct FieldDefinition {
     disturbs: Option<ChangeImpact>,
     is_birth_field: bool,
     level: FeatureLevel,
+    identity_keys: &'static [&'static str],
     doc: &'static str,
     note: &'static str,
     example: &'static str,
@@ -150,6 +151,7 @@ impl FieldDefinition {
             disturbs: None,
             is_birth_field: false,
             level: BASE_LEVEL,
+            identity_keys: &[],
             doc: "",
             note: "",
             example: "",
@@ -179,6 +181,12 @@ impl FieldDefinition {
 
     pub(super) const fn content(&self) -> Content {
         self.content
+    }
+
+    /// The keys that say which item of this list a mapping is. The first one that it has counts. Empty for a field
+    /// whose value a patch replaces.
+    pub const fn identity_keys(&self) -> &'static [&'static str] {
+        self.identity_keys
     }
 
     pub(super) const fn presence(&self) -> Presence {
@@ -474,6 +482,12 @@ impl Field<MappingList> {
         let entry =
             FieldDefinition::new(path, Content::MappingList { max }, Presence::Optional(""));
         Self { entry, read: |_, _| Some(MappingList) }
+    }
+
+    /// Makes the layers of this list merge. See [`FieldDefinition::identity_keys`].
+    pub(super) const fn identified_by(mut self, keys: &'static [&'static str]) -> Self {
+        self.entry.identity_keys = keys;
+        self
     }
 
     /// Needs at least one item. An empty or missing list is reported with this message.

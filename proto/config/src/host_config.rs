@@ -150,6 +150,7 @@ impl HostConfig {
             kernel_args: given(&fields::KERNEL_ARGS, root),
             disks: items(&fields::DISKS, root, read_disk),
             extensions: given(&fields::EXTENSIONS, root),
+            merged_lists: None,
         }
     }
 
@@ -166,6 +167,7 @@ impl HostConfig {
             kernel_args,
             disks,
             extensions,
+            merged_lists: _,
         } = self;
         [
             (fields::INTERFACES.path(), json!(interfaces)),
@@ -180,9 +182,17 @@ impl HostConfig {
         ]
     }
 
-    /// Returns true for a field that both documents have. The cluster's value replaces that of `node.yaml`.
+    /// Returns true for a field that both documents have.
     pub fn has(path: &str) -> bool {
-        Self::default().all().iter().any(|(field, _)| *field == path)
+        Self::field_of(path) == Some(path)
+    }
+
+    /// Returns the field of both documents that has the setting at this path.
+    pub fn field_of(path: &str) -> Option<&'static str> {
+        let mut fields = Self::default().all().into_iter().map(|(field, _)| field);
+        fields.find(|field| {
+            path.strip_prefix(field).is_some_and(|below| below.is_empty() || below.starts_with('.'))
+        })
     }
 
     /// Every setting as text, by its path in the document.
@@ -211,7 +221,10 @@ impl HostConfig {
 
     /// Returns true if the setting at this path takes effect at a boot.
     pub fn needs_reboot(path: &str) -> bool {
-        NODE_FILE.fields().any(|one| one.path() == path && one.disturbs() == ChangeImpact::Reboot)
+        let field = Self::field_of(path);
+        NODE_FILE
+            .fields()
+            .any(|one| Some(one.path()) == field && one.disturbs() == ChangeImpact::Reboot)
     }
 }
 

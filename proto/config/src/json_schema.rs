@@ -7,6 +7,7 @@ use serde_json::{Map as Object, Value, json};
 
 use super::field::{Content, FieldDefinition, Presence};
 use super::kind::{AnyKind, Form};
+use super::lists::DIRECTIVE;
 use super::schema::ConfigSchema;
 use super::shape::{Map, Shape};
 
@@ -67,7 +68,14 @@ fn property(shape: &Shape, place: Place) -> Object<String, Value> {
         Shape::Map(map) => mapping(map, place),
         Shape::PatchMapping { entry, map } => described(mapping(map, Place::Patch), entry),
         Shape::MappingList { entry, max, of } => {
-            let items = Value::Object(mapping(of, place));
+            let items = if entry.identity_keys().is_empty() {
+                Value::Object(mapping(of, place))
+            } else {
+                // An item may change or delete one of an earlier layer.
+                let mut item = Value::Object(mapping(of, Place::Patch));
+                item["properties"][DIRECTIVE] = json!({ "enum": ["delete", "replace"] });
+                item
+            };
             let mut schema = object(json!({ "type": "array", "items": items, "maxItems": max }));
             if let Presence::Required(_) = entry.presence() {
                 schema.insert("minItems".to_owned(), json!(1));

@@ -104,7 +104,7 @@ impl<T: Send + Sync + 'static> AnyKind for Kind<T> {
     }
 
     fn parse(&self, text: &str) -> Result<Leaf, String> {
-        (self.parse)(text).map(Leaf::new)
+        (self.parse)(text).map(|value| Leaf::new(value, text))
     }
 }
 

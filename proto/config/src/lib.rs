@@ -32,20 +32,25 @@ mod fields;
 mod fuzz;
 mod gitops;
 mod host_config;
+mod host_lists;
 mod json_schema;
 mod kind;
 mod kubernetes;
 mod leaf;
 mod limits;
+mod list_rules;
+mod lists;
 mod manifest_objects;
 mod manifests;
 mod node_metadata;
 mod node_patch;
 mod object;
 mod os;
+mod overrides;
 mod owners;
 mod patches;
 mod pattern;
+mod plan;
 mod presets;
 mod problem;
 mod redact;
@@ -80,7 +85,7 @@ pub use check::managed_elsewhere;
 pub use cluster_config::{
     ClusterConfig, ConfigFilesError, ManagedFile, NodeSettings, ReleaseTrust, RequiredDevices,
 };
-pub use difference::as_patch;
+pub use difference::{as_patch, difference};
 pub use dns::PodDnsConfig;
 pub use document::ConfigDocument;
 pub use edit::merge_patch;
@@ -95,6 +100,7 @@ pub use gitops::{SecretKey, keeps_object_file, object_file, secret_references, w
 pub use json_schema::json_schema;
 pub use kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use limits::{MAX_BYTES, MAX_CONFIG_FILES, MAX_FOUNDING_OPERATORS};
+pub use lists::{DIRECTIVE, ListRule, MERGED_LISTS, item_identity};
 pub use manifest_objects::{split_manifest, with_default_namespace};
 pub use manifests::{Manifest, ManifestSource};
 pub use node_metadata::{NodeTaint, is_kubernetes_label};
@@ -103,14 +109,16 @@ pub use os::{
     Addressing, BondConfig, BridgeConfig, DataDisk, DataPartition, DeviceSelector, DiskSelector,
     HostConfig, InstallConfig, InterfaceConfig, KernelModule, MACHINE, RouteConfig, VlanConfig,
 };
+pub use overrides::overridden;
 pub use owners::changed_owner_field;
+pub use plan::{NodeChanges, SettingChange, plan};
 pub use presets::{METALLB, PRESETS, Preset};
 pub use problem::{ConfigError, ConfigProblem};
 pub use redact::{redact, redact_changes};
 pub use registries::{ANY_REGISTRY, RegistryMirrors};
 pub use registry_config::{RegistryAuth, RegistryConfig, RegistryConfigs};
 pub use registry_values::{DOCKER_HUB, DOCKER_HUB_HOST};
-pub use removals::{removed_settings, removed_values};
+pub use removals::{RoleChange, removed_settings, removed_values, role_change};
 pub use schema::ConfigSchema;
 pub use secret::SecretText;
 pub use snapshot_store::{BucketAccess, SnapshotStore};

@@ -1,48 +1,137 @@
 //! The cluster's configuration as one document for one node, and the patch that belongs to that node alone.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
 use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::{Value as Json, json};
 
 use super::cluster_config::ClusterConfig;
+use super::difference::{self, difference};
 use super::edit::{NEW_FILE, edit};
 use super::field::Presence;
 use super::fields::CLUSTER_CONFIG;
 use super::fields::patches::PATCHES;
 use super::fields::settings::RELEASE_THRESHOLD;
+use super::lists::{self, ListRule};
 use super::problem::{ConfigError, Problems};
-use super::source::to_json;
+use super::source::{from_json, to_json};
 use super::tree::{self, Pair, Value, YamlNode};
-use super::{difference, write};
+use super::{host_lists, write};
 
 /// The settings of a node, in the form of the configuration. They may have secrets.
-#[derive(Debug)]
 pub struct NodeDocument {
+    /// The lists of the node's `node.yaml` that the others merge with, if they are known.
+    node_file: YamlNode,
     /// After all patches, and with the defaults of the section `cluster`.
-    pub effective: Json,
+    effective: YamlNode,
     /// After all patches but the node's own.
-    pub inherited: Json,
+    inherited: YamlNode,
+    own_patch: YamlNode,
+    rule: ListRule,
+}
+
+/// Omits the values.
+impl fmt::Debug for NodeDocument {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeDocument").field("rule", &self.rule).finish_non_exhaustive()
+    }
 }
 
 impl NodeDocument {
-    /// Computes both documents. The files are valid, or a redacted copy of valid ones.
-    pub fn of(files: &ConfigFiles, name: &NodeName, role: Role) -> Self {
+    /// Computes the documents. The files are valid, or a redacted copy of valid ones.
+    pub fn of(files: &ConfigFiles, name: &NodeName, role: Role, list_rule: ListRule) -> Self {
         let mut effective = defaults();
         effective.merge(&difference::merged(files));
         effective.remove(PATCHES.path());
         let mut inherited = effective.clone();
+        let mut own_patch = YamlNode::mapping(0);
         let selected = ClusterConfig::unchecked(files).selected(name, role);
         for (text, selection) in files.values().zip(selected) {
             let root = load(text);
             let selecting = patches(&root).iter().zip(selection).filter(|(_, selects)| *selects);
             for (item, _) in selecting {
                 let Some(change) = item.get("patch") else { continue };
-                effective.merge(change);
-                if !is_own(item, name) {
-                    inherited.merge(change);
+                lists::apply(&mut effective, change, list_rule);
+                if is_own(item, name) {
+                    lists::combine(&mut own_patch, change);
+                } else {
+                    lists::apply(&mut inherited, change, list_rule);
                 }
             }
         }
-        Self { effective: to_json(&effective), inherited: to_json(&inherited) }
+        Self { node_file: YamlNode::mapping(0), effective, inherited, own_patch, rule: list_rule }
+    }
+
+    /// Puts these lists of `node.yaml`, by their paths, beneath the documents.
+    #[must_use]
+    pub fn over_node_file(self, lists: &BTreeMap<String, Json>) -> Self {
+        Self { node_file: host_lists::document_of(lists), ..self }
+    }
+
+    /// Returns the document after all patches, with the defaults of the section `cluster`.
+    pub fn effective(&self) -> Json {
+        self.resolved(&self.effective)
+    }
+
+    /// Returns the document after all patches but the node's own.
+    pub fn inherited(&self) -> Json {
+        self.resolved(&self.inherited)
+    }
+
+    fn resolved(&self, document: &YamlNode) -> Json {
+        let mut whole = document.clone();
+        for list in host_lists::host_lists().filter(|list| self.node_file.at(list.path()).is_some())
+        {
+            let mut merged = self.node_file.clone();
+            let own = document.at(list.path()).filter(|own| !own.items().is_empty());
+            if let Some(own) = own {
+                let mut patch = YamlNode::mapping(0);
+                patch.set(list.path(), own.clone());
+                lists::apply(&mut merged, &patch, ListRule::Merge);
+            }
+            whole.set(list.path(), merged.at(list.path()).cloned().unwrap_or_default());
+        }
+        lists::resolve(&mut whole);
+        to_json(&whole)
+    }
+
+    /// Returns the node's own patch that gives it this section `machine`; `None` if it needs none. The patch repeats
+    /// nothing that the node inherits, so later changes for all nodes reach the node.
+    pub fn patch_for(&self, machine: &Json) -> Option<Json> {
+        let wanted = json!({"machine": machine});
+        let missing_with = |patch: &YamlNode| {
+            let mut document = self.inherited.clone();
+            lists::apply(&mut document, patch, self.rule);
+            let present = json!({"machine": self.resolved(&document)["machine"]});
+            difference(&present, &wanted, self.rule)
+        };
+        let plain = missing_with(&YamlNode::mapping(0));
+        if !self.rule.merges() {
+            return plain;
+        }
+        // Its directives may concern items of node.yaml, or items that come later, which no document shows.
+        let mut patch = lists::removals_in(&self.own_patch);
+        if let Some(change) = missing_with(&patch) {
+            lists::combine(&mut patch, &from_json(&change));
+        }
+        let mut resolved_wish = from_json(&wanted);
+        lists::resolve(&mut resolved_wish);
+        let mut document = self.inherited.clone();
+        lists::apply(&mut document, &patch, self.rule);
+        let present = json!({"machine": self.resolved(&document)["machine"]});
+        // An item that follows a null or an empty list ends the effect of that.
+        if difference(&present, &to_json(&resolved_wish), self.rule).is_some() {
+            return plain;
+        }
+        (!patch.pairs().is_empty()).then(|| to_json(&patch))
+    }
+
+    /// Returns true if the node has the same settings in both, also with any `node.yaml`.
+    pub fn means_the_same(&self, other: &Self) -> bool {
+        let directives = |it: &Self| to_json(&lists::removals_in(&it.own_patch));
+        difference(&self.effective(), &other.effective(), ListRule::Replace).is_none()
+            && (!self.rule.merges() || directives(self) == directives(other))
     }
 }
 
@@ -191,17 +280,18 @@ machine:
     }
 
     fn document(files: &ConfigFiles, name: &str) -> NodeDocument {
-        NodeDocument::of(files, &name.parse().unwrap(), Role::Worker)
+        NodeDocument::of(files, &name.parse().unwrap(), Role::Worker, ListRule::Merge)
     }
 
     #[test]
     fn a_document_has_the_patches_that_select_the_node_also_if_it_is_redacted() {
         for files in [files(TEXT), redact(&files(TEXT))] {
-            let NodeDocument { effective, inherited } = document(&files, "a");
+            let own = document(&files, "a");
+            let (effective, inherited) = (own.effective(), own.inherited());
             assert_eq!(effective["machine"]["sysctls"], json!({"vm.b": 2}));
             assert_eq!(effective["cluster"]["etcd"]["snapshots"]["keep"], 4);
             assert_eq!(inherited["machine"]["sysctls"], json!({"vm.a": 1, "vm.b": 2}));
-            assert_eq!(document(&files, "b").effective["machine"]["sysctls"], json!({"vm.a": 1}));
+            assert_eq!(document(&files, "b").effective()["machine"]["sysctls"], json!({"vm.a": 1}));
         }
     }
 
@@ -214,10 +304,13 @@ machine:
                 let patch = Some("machine: {nodeLabels: {rack: r}}");
                 let after = set_node_patch(&before, &node, patch).unwrap();
                 ClusterConfig::parse(&after).unwrap();
-                let labels = &document(&after, name).effective["machine"]["nodeLabels"];
+                let labels = &document(&after, name).effective()["machine"]["nodeLabels"];
                 assert_eq!(*labels, json!({"rack": "r"}), "{after:?}");
                 let other = if name == "a" { "b" } else { "a" };
-                assert_eq!(document(&after, other).effective, document(&before, other).effective);
+                assert_eq!(
+                    document(&after, other).effective(),
+                    document(&before, other).effective()
+                );
                 assert_eq!(after["a.yaml"].matches('#').count(), text.matches('#').count());
                 let without = set_node_patch(&after, &node, None).unwrap();
                 assert!(!without["a.yaml"].contains("rack"), "{without:?}");

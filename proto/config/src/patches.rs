@@ -6,12 +6,10 @@ use super::field::Patchability;
 use super::fields::patches::{
     MATCH_LABELS, MATCH_MAC, MATCH_NAME, MATCH_ROLE, MATCH_UUID, PATCH, PATCHES,
 };
-use super::host_config::check_host;
+use super::list_rules::{Deletion, KnownItems};
 use super::pattern::Pattern;
 use super::problem::Problems;
-use super::rules;
 use super::schema::ConfigSchema;
-use super::telemetry;
 use super::tree::YamlNode;
 use muster_types::{NodeName, Role};
 
@@ -45,6 +43,8 @@ pub(super) struct Patch {
     /// MAC addresses and UUIDs, of which a machine must have one; empty for any.
     pub(super) machines: Vec<String>,
     pub(super) change: YamlNode,
+    /// Path of `change` in messages.
+    path: String,
 }
 
 impl Patch {
@@ -90,17 +90,25 @@ impl Patches {
                     problems.add(node.line, &format!("{path}.patch.{}", entry.path()), message);
                 }
             }
-            let below = format!("{path}.patch");
-            rules::missing_in_items(schema, change, "", &below, problems);
-            rules::files(change, &below, problems);
-            check_host(change, &below, problems);
-            telemetry::check_destinations(change, &below, problems);
             let names = has_name.then(|| MATCH_NAME.find(item).unwrap_or_default());
             let role = MATCH_ROLE.find(item).flatten();
             let machines = hardware.iter().filter_map(|field| field.find(item)).flatten();
-            found.add(names, role, labels, change.clone()).machines = machines.collect();
+            let added = found.add(names, role, labels, change.clone());
+            added.machines = machines.collect();
+            added.path = format!("{path}.patch");
         }
         found
+    }
+
+    /// Checks the items of the patches' lists, after those of the layers before them.
+    pub(super) fn check_items(
+        &self,
+        known: &mut KnownItems,
+        schema: &ConfigSchema,
+        problems: &mut Problems,
+    ) -> Vec<Deletion> {
+        let check = |patch: &Patch| known.check(&patch.change, &patch.path, schema, problems);
+        self.all.iter().flat_map(check).collect()
     }
 
     /// Adds a patch for these names; `None` for every name.
@@ -126,7 +134,7 @@ impl Patches {
             self.by_part.entry(part.to_owned()).or_default().push((pattern.clone(), index));
         }
         let machines = Vec::new();
-        self.all.push(Patch { patterns, role, labels, machines, change });
+        self.all.push(Patch { patterns, role, labels, machines, change, path: String::new() });
         &mut self.all[index]
     }
 

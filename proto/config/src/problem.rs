@@ -56,6 +56,8 @@ pub(super) struct Problems {
     pub(super) blanks: BTreeSet<(usize, String)>,
     /// The text has an anchor, a merge key, an empty further document or a quoted number.
     pub(super) has_newer_syntax: bool,
+    /// The text has a directive, or an item that is valid only with that of an earlier layer.
+    pub(super) needs_merging: bool,
 }
 
 impl Problems {

@@ -13,6 +13,7 @@ use super::fields::registries::{REGISTRY_CONFIG, SKIP_VERIFY};
 use super::fields::settings::{FILE_CONTENT, SYSCTLS};
 use super::fields::snapshot_store::S3_SECRET;
 use super::fields::telemetry::LOG_TAGS;
+use super::lists::DIRECTIVE;
 use super::manifests::{Manifest, ManifestSource};
 use super::problem::Problems;
 use super::removals::name_of;
@@ -80,11 +81,12 @@ fn hide(node: &mut YamlNode) {
 }
 
 /// Replaces the secrets below a mapping.
-fn strip(node: &mut YamlNode, known: &Map) {
+pub(super) fn strip(node: &mut YamlNode, known: &Map) {
     let Value::Map(pairs) = &mut node.value else { return };
     for pair in pairs {
         match (known.get(&pair.key), &mut pair.node.value) {
             (_, Value::Null) => {}
+            (None, Value::Scalar { .. }) if pair.key == DIRECTIVE => {}
             (Some(Shape::Map(known) | Shape::PatchMapping { map: known, .. }), Value::Map(_)) => {
                 strip(&mut pair.node, known);
             }

@@ -1,30 +1,27 @@
 //! The settings and list items that a change of a document removes. A changed value is no removal.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use muster_types::text::{sanitize_within, short_list};
-use muster_types::{ConfigFiles, NodeName, Role};
+use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
 use serde_json::Value as Json;
 
 use super::cluster_config::ClusterConfig;
 use super::difference::merged;
+use super::field::FieldDefinition;
 use super::fields::patches::PATCHES;
 use super::fields::settings::SNAPSHOTS_KEPT;
-use super::source::to_json;
+use super::lists::{self, ListRule, identity_text};
+use super::plan::written_values;
+use super::source::{from_json, to_json};
 use super::tree::{YamlNode, child_path};
 
 /// Keys that say which item of a list a mapping is. The first one that it has counts.
-const IDENTITY_KEYS: [&str; 9] = [
-    "interface",
-    "deviceSelector",
-    "vlanId",
-    "device",
-    "mountpoint",
-    "path",
-    "name",
-    "endpoint",
-    "match",
-];
+static IDENTITY_KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let keys = lists::all_lists().flat_map(FieldDefinition::identity_keys);
+    keys.copied().chain(["match"]).collect()
+});
 
 /// Bytes of the name of an item: enough for a public key.
 const MAX_SHOWN_ITEM: usize = 160;
@@ -39,27 +36,57 @@ pub fn removed_values(path: &str, before: &Json, after: &Json) -> Vec<String> {
             .collect(),
         Json::Array(items) => {
             let kept = after.as_array().map_or(std::slice::from_ref(after), Vec::as_slice);
-            items.iter().flat_map(|item| removed_of_item(path, item, kept)).collect()
+            let kept: Vec<_> = kept.iter().map(|item| (name_of(item), item)).collect();
+            items.iter().flat_map(|item| removed_of_item(path, item, &kept)).collect()
         }
         _ if after.is_null() => vec![path.to_owned()],
         _ => Vec::new(),
     }
 }
 
-fn removed_of_item(list: &str, item: &Json, kept: &[Json]) -> Vec<String> {
+fn removed_of_item(list: &str, item: &Json, kept: &[(String, &Json)]) -> Vec<String> {
     let name = name_of(item);
     let path = format!("{list}[{}]", sanitize_within(&name, MAX_SHOWN_ITEM));
-    let same = kept.iter().filter(|other| name_of(other) == name);
-    let fewest = same.map(|other| removed_values(&path, item, other)).min_by_key(Vec::len);
+    let same = kept.iter().filter(|(other, _)| *other == name);
+    let fewest = same.map(|(_, other)| removed_values(&path, item, other)).min_by_key(Vec::len);
     fewest.unwrap_or_else(|| vec![path])
 }
 
 /// Returns the value that identifies an item of a list; without one, the whole item.
 pub(super) fn name_of(item: &Json) -> String {
     let name = IDENTITY_KEYS.iter().map(|key| &item[*key]).find(|value| !value.is_null());
-    match name.unwrap_or(item) {
-        Json::String(text) => text.clone(),
-        other => other.to_string(),
+    match name {
+        Some(name) => identity_text(name),
+        None => item.as_str().map_or_else(|| item.to_string(), str::to_owned),
+    }
+}
+
+/// The settings that differ for a node in another role, by their paths.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RoleChange {
+    pub gained: Vec<String>,
+    pub changed: Vec<String>,
+    pub lost: Vec<String>,
+}
+
+/// Compares the settings of a node in two roles. In redacted files, secrets count as equal.
+pub fn role_change(
+    files: &ConfigFiles,
+    level: FeatureLevel,
+    name: &NodeName,
+    from: Role,
+    to: Role,
+) -> RoleChange {
+    let config = ClusterConfig::unchecked(files).with_rule(ListRule::at(level));
+    let before = config.document(name, from);
+    let after = config.document(name, to);
+    let new_values = written_values(&from_json(&after));
+    let mut changed = written_values(&from_json(&before));
+    changed.retain(|path, value| new_values.get(path).is_some_and(|new| new != value));
+    RoleChange {
+        gained: removed_values("", &after, &before),
+        changed: changed.into_keys().collect(),
+        lost: removed_values("", &before, &after),
     }
 }
 
@@ -69,8 +96,9 @@ pub fn removed_settings(
     before: &ConfigFiles,
     after: &ConfigFiles,
     nodes: &[(NodeName, Role)],
+    rule: ListRule,
 ) -> Vec<String> {
-    let [old, new] = [before, after].map(Version::of);
+    let [old, new] = [before, after].map(|files| Version::of(files, rule));
     // Nodes that the same patches select lose the same.
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (name, role) in nodes {
@@ -119,7 +147,7 @@ struct Version {
 }
 
 impl Version {
-    fn of(files: &ConfigFiles) -> Self {
+    fn of(files: &ConfigFiles, rule: ListRule) -> Self {
         let mut base = merged(files);
         let items = base.get(PATCHES.path()).map_or(&[][..], YamlNode::items).iter();
         let patches = items.filter_map(|item| {
@@ -127,7 +155,7 @@ impl Version {
         });
         let patches = patches.collect();
         base.remove(PATCHES.path());
-        Self { config: ClusterConfig::unchecked(files), base, patches }
+        Self { config: ClusterConfig::unchecked(files).with_rule(rule), base, patches }
     }
 
     /// Returns the document with the patches that are selected by their index or their `match`.
@@ -135,9 +163,10 @@ impl Version {
         let mut tree = self.base.clone();
         for (at, (selector, patch)) in self.patches.iter().enumerate() {
             if selects(at, selector) {
-                tree.merge(patch);
+                lists::apply(&mut tree, patch, self.config.list_rule());
             }
         }
+        lists::resolve(&mut tree);
         to_json(&tree)
     }
 }
@@ -154,7 +183,8 @@ mod tests {
             redact(&files)
         });
         let nodes = [("a", Role::ControlPlane), ("b", Role::Worker)];
-        removed_settings(&before, &after, &nodes.map(|(name, role)| (name.parse().unwrap(), role)))
+        let nodes = nodes.map(|(name, role)| (name.parse().unwrap(), role));
+        removed_settings(&before, &after, &nodes, ListRule::Merge)
     }
 
     fn patch(name: &str, machine: &str) -> String {

@@ -12,6 +12,7 @@ use super::fields::cluster::{
 };
 use super::fields::kubernetes::{POD_SUBNET, SERVICE_SUBNET};
 use super::fields::machine::HOSTNAME;
+use super::fields::patches::PATCHES;
 use super::fields::settings::{FILE_PATH, FILES, RELEASE_KEYS, RELEASE_THRESHOLD};
 use super::host_config::check_host;
 use super::problem::Problems;
@@ -67,6 +68,15 @@ pub(super) fn missing_in_items(
         for (index, item) in list.items().iter().enumerate().filter(|(_, item)| item.is_map()) {
             missing(schema, item, &of, &format!("{here}[{index}]"), problems);
         }
+    }
+}
+
+/// Reports the required fields that are missing in the items of `patches`.
+pub(super) fn missing_in_patches(schema: &ConfigSchema, root: &YamlNode, problems: &mut Problems) {
+    let items = root.at(PATCHES.path()).map_or(&[][..], YamlNode::items);
+    let scope = format!("{}[]", PATCHES.path());
+    for (index, item) in items.iter().enumerate().filter(|(_, item)| item.is_map()) {
+        missing(schema, item, &scope, &format!("{}[{index}]", PATCHES.path()), problems);
     }
 }
 

@@ -8,7 +8,7 @@ use muster_types::text::sanitize_within;
 use serde_json::Value as Json;
 
 use super::problem::{ConfigError, Problems};
-use super::tree::{self, MAX_SHOWN_KEY, Value, YamlNode, child_path};
+use super::tree::{self, MAX_SHOWN_KEY, Pair, Value, YamlNode, child_path};
 
 /// The place at which a value was written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,6 +217,27 @@ pub(super) fn to_json(node: &YamlNode) -> Json {
             Json::Object(pairs.iter().map(|pair| (pair.key.clone(), to_json(&pair.node))).collect())
         }
     }
+}
+
+/// The inverse of [`to_json`].
+pub(super) fn from_json(json: &Json) -> YamlNode {
+    let value = match json {
+        Json::Null => Value::Null,
+        Json::String(text) => Value::Scalar { text: text.clone().into(), quoted: true },
+        Json::Bool(_) | Json::Number(_) => {
+            Value::Scalar { text: json.to_string().into(), quoted: false }
+        }
+        Json::Array(items) => Value::List(items.iter().map(from_json).collect()),
+        Json::Object(pairs) => {
+            let pair = |(key, value): (&String, _)| Pair {
+                key: key.clone(),
+                line: 1,
+                node: from_json(value),
+            };
+            Value::Map(pairs.iter().map(pair).collect())
+        }
+    };
+    YamlNode { line: 1, value }
 }
 
 #[cfg(test)]

@@ -67,6 +67,11 @@ impl YamlNode {
         Self { line, value: Value::Null }
     }
 
+    /// Returns a mapping without keys.
+    pub(super) fn mapping(line: usize) -> Self {
+        Self { line, value: Value::Map(Vec::new()) }
+    }
+
     /// The child with that key, unless it is absent or null.
     pub(super) fn get(&self, key: &str) -> Option<&Self> {
         let Value::Map(entries) = &self.value else { return None };
@@ -77,6 +82,58 @@ impl YamlNode {
     /// The descendant at a dotted path, unless it is absent or null.
     pub(super) fn at(&self, path: &str) -> Option<&Self> {
         path.split('.').try_fold(self, |node, key| node.get(key))
+    }
+
+    /// Like [`Self::at`], to be changed.
+    pub(super) fn at_mut(&mut self, path: &str) -> Option<&mut Self> {
+        path.split('.').try_fold(self, |node, key| {
+            let Value::Map(pairs) = &mut node.value else { return None };
+            pairs.iter_mut().find(|pair| pair.key == key).map(|pair| &mut pair.node)
+        })
+    }
+
+    /// Like [`Self::at`], also if the value is null.
+    pub(super) fn written_at(&self, path: &str) -> Option<&Self> {
+        path.split('.').try_fold(self, |node, key| {
+            node.pairs().iter().find(|pair| pair.key == key).map(|pair| &pair.node)
+        })
+    }
+
+    /// Returns the child with that key. Adds a null if there is none, and makes this value a mapping for that.
+    pub(super) fn child_or_null(&mut self, key: &str, line: usize) -> &mut Self {
+        if !self.is_map() {
+            *self = Self::mapping(line);
+        }
+        let Value::Map(pairs) = &mut self.value else { unreachable!("it was made a mapping") };
+        let at = pairs.iter().position(|pair| pair.key == key).unwrap_or_else(|| {
+            pairs.push(Pair { key: key.to_owned(), line, node: Self::null(line) });
+            pairs.len() - 1
+        });
+        &mut pairs[at].node
+    }
+
+    /// Replaces or adds the descendant at a dotted path.
+    pub(super) fn set(&mut self, path: &str, value: Self) {
+        let line = value.line;
+        *path.split('.').fold(self, |node, key| node.child_or_null(key, line)) = value;
+    }
+
+    /// Returns a copy with the scalars as they were before the check.
+    pub(super) fn unparsed(&self) -> Self {
+        let value = match &self.value {
+            Value::Leaf(leaf) => Value::Scalar { text: (*leaf.text).clone(), quoted: leaf.quoted },
+            Value::List(items) => Value::List(items.iter().map(Self::unparsed).collect()),
+            Value::Map(pairs) => {
+                let copy = |pair: &Pair| Pair {
+                    key: pair.key.clone(),
+                    line: pair.line,
+                    node: pair.node.unparsed(),
+                };
+                Value::Map(pairs.iter().map(copy).collect())
+            }
+            Value::Null | Value::Scalar { .. } => self.value.clone(),
+        };
+        Self { line: self.line, value }
     }
 
     /// The parsed value, if it has that type.
@@ -145,6 +202,15 @@ impl YamlNode {
         }
     }
 
+    /// Moves the items out of a list.
+    pub(super) fn take_items(&mut self) -> Vec<Self> {
+        if let Value::List(items) = &mut self.value { std::mem::take(items) } else { Vec::new() }
+    }
+
+    pub(super) fn pairs(&self) -> &[Pair] {
+        if let Value::Map(pairs) = &self.value { pairs } else { &[] }
+    }
+
     /// Removes the child with that key.
     pub(super) fn remove(&mut self, key: &str) {
         if let Value::Map(entries) = &mut self.value {
@@ -180,35 +246,11 @@ impl YamlNode {
         self.merge(&added);
     }
 
-    /// The items of the list with that key, to be changed.
-    pub(super) fn items_mut(&mut self, key: &str) -> &mut [Self] {
-        let Value::Map(entries) = &mut self.value else { return &mut [] };
-        match entries.iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.node.value) {
+    /// The items of the list at a dotted path, to be changed.
+    pub(super) fn items_mut(&mut self, path: &str) -> &mut [Self] {
+        match self.at_mut(path).map(|node| &mut node.value) {
             Some(Value::List(items)) => items,
             _ => &mut [],
-        }
-    }
-
-    /// Adds the values of another file. Reports the path and line of each value that both have.
-    pub(super) fn merge_disjoint(
-        &mut self,
-        other: &Self,
-        path: &str,
-        conflict: &mut dyn FnMut(&str, usize),
-    ) {
-        match (&mut self.value, &other.value) {
-            (_, Value::Null) => {}
-            (Value::Null, _) => *self = other.clone(),
-            (Value::Map(pairs), Value::Map(others)) => {
-                for other in others {
-                    let path = child_path(path, &other.key);
-                    match pairs.iter_mut().find(|pair| pair.key == other.key) {
-                        Some(pair) => pair.node.merge_disjoint(&other.node, &path, conflict),
-                        None => pairs.push(other.clone()),
-                    }
-                }
-            }
-            _ => conflict(path, other.line),
         }
     }
 

@@ -1,13 +1,15 @@
 //! The part of the cluster's configuration that one worker gets. It is a valid configuration for every version that
 //! reads the whole one.
 //!
-//! The patches stay apart from the document: limits hold for each of them, and not for their sum.
+//! The patches stay apart from the document: limits hold for each of them, and not for their sum. Lists that merge are
+//! the exception. The worker gets their sum, so it never sees an item that a patch deletes for it.
 
 use muster_types::{ConfigFiles, NodeName, Role};
 
 use super::cluster_config::ClusterConfig;
 use super::fields::os::INTERFACES;
 use super::fields::patches::PATCHES;
+use super::lists::{self, ListRule};
 use super::problem::Problems;
 use super::tree::{self, Pair, Value, YamlNode, child_path};
 use super::write;
@@ -26,12 +28,11 @@ const USED: [&str; 7] = [
 
 /// Returns files that give this worker the same settings. They have no comment, no patch for other nodes, no setting of
 /// the control plane, and no value that one of the worker's patches replaces.
-pub fn settings_of_worker(files: &ConfigFiles, name: &NodeName) -> ConfigFiles {
+pub fn settings_of_worker(files: &ConfigFiles, name: &NodeName, rule: ListRule) -> ConfigFiles {
+    let config = ClusterConfig::unchecked(files).with_rule(rule);
     // Each with the name of its file, in the order in which they are merged.
     let (mut layers, mut patches) = (Vec::new(), Vec::new());
-    for ((file, text), selects) in
-        files.iter().zip(ClusterConfig::unchecked(files).selected(name, Role::Worker))
-    {
+    for ((file, text), selects) in files.iter().zip(config.selected(name, Role::Worker)) {
         let root = tree::load(text, &mut Problems::default()).unwrap_or_default();
         let items = root.get(PATCHES.path()).map_or(&[][..], YamlNode::items).iter();
         let changes = items.filter_map(|item| item.get("patch")).zip(selects);
@@ -46,6 +47,9 @@ pub fn settings_of_worker(files: &ConfigFiles, name: &NodeName) -> ConfigFiles {
             remove_replaced(earlier, &rest[0].1, "");
         }
     }
+    if rule.merges() {
+        gather_lists(&mut layers, &config.merged(name, Role::Worker).unparsed(), files.len());
+    }
     let patches = layers.split_off(files.len());
     let documents = layers.into_iter().filter_map(|(file, mut root)| {
         let own = patches.iter().filter(|(of, change)| *of == file && !is_empty(change));
@@ -56,6 +60,27 @@ pub fn settings_of_worker(files: &ConfigFiles, name: &NodeName) -> ConfigFiles {
         (!is_empty(&root)).then(|| (file.clone(), write::document(&root)))
     });
     documents.collect()
+}
+
+/// Replaces the lists with identities in all layers by those of the worker's document. The first `files` layers are no
+/// patches.
+fn gather_lists(layers: &mut [(&String, YamlNode)], document: &YamlNode, files: usize) {
+    let mut gathered = YamlNode::mapping(0);
+    for list in lists::lists_in("") {
+        for (_, layer) in &mut *layers {
+            layer.remove_at(list.path());
+        }
+        if let Some(items) = document.at(list.path()) {
+            gathered.set(list.path(), items.clone());
+        }
+    }
+    keep_used(&mut gathered, "");
+    // The name of a file without settings of this worker is not for it either.
+    let first_used = layers[..files].iter().position(|(_, layer)| !is_empty(layer)).unwrap_or(0);
+    let home = if layers.len() > files { layers.len() - 1 } else { first_used };
+    if let Some((_, layer)) = layers.get_mut(home) {
+        lists::combine(layer, &gathered);
+    }
 }
 
 fn is_empty(node: &YamlNode) -> bool {
@@ -74,7 +99,7 @@ fn for_this_worker(change: &YamlNode) -> YamlNode {
     item
 }
 
-fn keep_used(node: &mut YamlNode, path: &str) {
+pub(super) fn keep_used(node: &mut YamlNode, path: &str) {
     let Value::Map(pairs) = &mut node.value else { return };
     pairs.retain_mut(|pair| {
         let path = child_path(path, &pair.key);
@@ -146,10 +171,11 @@ patches:
         let files = [("a.yaml", SHARED), ("b.yaml", PATCHED), ("secret-0.yaml", MANIFESTS)];
         let files = files.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
         let name = "worker-1".parse().unwrap();
-        let own = settings_of_worker(&files, &name);
+        let own = settings_of_worker(&files, &name, ListRule::Replace);
         assert!(!format!("{own:?}").contains("secret-"), "{own:?}");
         let [mut whole, own] = [&files, &own]
-            .map(|files| ClusterConfig::parse(files).unwrap().settings(&name, Role::Worker));
+            .map(|files| ClusterConfig::parse(files).unwrap().with_rule(ListRule::Replace))
+            .map(|config| config.settings(&name, Role::Worker));
         whole.kubernetes.manifests.clear();
         whole.kubernetes.charts.clear();
         whole.kubernetes.gates.clear();

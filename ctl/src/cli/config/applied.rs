@@ -181,6 +181,7 @@ impl ChangeView {
                 "needs a reboot of Muster OS".to_owned()
             }
             Some(unit) => format!("needs a restart of {unit}"),
+            None if !self.is_live() => "only for an installation".to_owned(),
             None if managed_elsewhere(path).is_some() => {
                 "live on Muster OS, elsewhere managed by the host".to_owned()
             }

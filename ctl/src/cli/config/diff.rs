@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_config::{as_patch, redact, redact_changes};
+use muster_config::{as_patch, keeps_object_file, redact, redact_changes};
 use muster_types::ConfigFiles;
 use serde::Serialize;
 
 use super::fetch::{Secrets, fetch, fetch_compared};
 use super::options;
+use super::review::with_kept_file;
 use crate::cli::candidates;
 use crate::cli::config_files as files;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -72,7 +73,9 @@ impl Diff {
         let secrets = Secrets::of_option(self.show_secrets);
         let (from, to, mut after, own) = if let Some(path) = &self.file {
             let own = files::read_checked(path)?;
-            let after = if self.show_secrets { own.clone() } else { redact(&own) };
+            let shown = if self.show_secrets { own.clone() } else { redact(&own) };
+            let current = files::from_messages(fetch(api, WHAT, 0, secrets).await?.files);
+            let after = with_kept_file(shown, &own, &current);
             (self.from.unwrap_or(0), path.display().to_string(), after, Newer::Files(own))
         } else {
             let newer = fetch(api, WHAT, self.to.unwrap_or(0), secrets).await?;
@@ -133,7 +136,12 @@ impl Newer {
             before => files::from_messages(before?.files),
         };
         let after = match self {
-            Self::Files(files) => files,
+            Self::Files(own) if keeps_object_file(&own) => {
+                let current =
+                    files::from_messages(fetch(api, WHAT, 0, Secrets::Shown).await?.files);
+                with_kept_file(own.clone(), &own, &current)
+            }
+            Self::Files(own) => own,
             Self::Version(newer) => {
                 files::from_messages(fetch(api, WHAT, newer, Secrets::Shown).await?.files)
             }

@@ -9,16 +9,15 @@ use muster_config::ClusterConfig;
 use muster_types::ConfigFiles;
 use tokio::process::Command;
 
-use super::fetch::{Secrets, fetch};
+use super::fetch::{Secrets, StoredFiles, fetch};
 use super::machine;
 use super::options::ApplyOptions;
 use super::review::review_and_apply;
-use super::talos::inherit::overridden;
 use super::talos::merge::yaml;
 use crate::cli::config_files as files;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
-use crate::output::{Printer, print_notice};
+use crate::output::Printer;
 use crate::signals::{SIGINT, TerminationSignals};
 
 /// First lines of a configuration without files.
@@ -83,11 +82,11 @@ impl Edit {
     ) -> Result<(), CommandFailure> {
         let current = fetch(api, "read the configuration", 0, Secrets::Shown).await?;
         let options = self.options.based_on(&current)?;
-        let before = files::from_messages(current.files);
+        let before = StoredFiles::from(current);
         let targets = if api.has_target_node() { machine::targets(api).await? } else { Vec::new() };
         let texts = match targets.as_slice() {
-            [] if before.is_empty() => template(),
-            [] => before.clone(),
+            [] if before.files.is_empty() => template(),
+            [] => before.files.clone(),
             [node] => [(format!("{}.yaml", node.name), yaml(&node.document(&before)))].into(),
             _ => return Err(EditError::SeveralNodes.into()),
         };
@@ -121,18 +120,13 @@ impl Edit {
             Err(error) => return Err(kept(directory, error.to_string(), error.exit_code()).into()),
         };
         debug_assert!(ClusterConfig::parse(&edited).is_ok(), "it was checked");
-        if targets.is_empty() {
-            for line in overridden(&before, &edited) {
-                print_notice(&line);
-            }
-        }
         let applied = tokio::select! {
             biased;
             signal = signals.next() => {
                 let error = format!("interrupted by {signal}; `musterctl config history` shows whether it was applied");
                 return Err(kept(directory, error, ExitCode::Failed).into());
             }
-            applied = review_and_apply(api, files_to_apply(before, edited), &options) => applied,
+            applied = review_and_apply(api, files_to_apply(before.files, edited), &options) => applied,
         };
         match applied {
             Ok(applied) => applied.finish(api, &options, out).await,

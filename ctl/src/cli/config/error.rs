@@ -37,11 +37,6 @@ pub(super) enum ApplyError {
         removals.iter().map(|line| ["it would remove ", line, "\n"].concat()).collect::<String>()
     )]
     NameTaken { name: String, removals: Vec<String> },
-    #[error(
-        "{node} is down or too old to list the {path} of its node.yaml, so the patch would drop them; nothing was changed\n\
-         try: start or upgrade {node}; to replace its whole list, musterctl config patch --yes"
-    )]
-    UnknownList { path: String, node: String },
     #[error(transparent)]
     Confirm(#[from] ConfirmError),
     #[error(
@@ -68,7 +63,6 @@ impl CommandError for ApplyError {
             | Self::Reverted(_)
             | Self::FailedDryRun(_)
             | Self::NameTaken { .. }
-            | Self::UnknownList { .. }
             | Self::Problems => ExitCode::Failed,
         }
     }

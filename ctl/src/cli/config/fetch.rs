@@ -1,9 +1,9 @@
 //! Fetches a version of the configuration, and the nodes that it is for.
 
-use muster_config::{ClusterConfig, SnapshotStore};
+use muster_config::{ClusterConfig, ListRule, SnapshotStore};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::{ConfigRevision, GetConfigRequest, Member};
-use muster_types::{NodeName, Role};
+use muster_types::{ConfigFiles, NodeName, Role};
 
 use crate::client::{ApiClient, CallError, CallIdempotency};
 
@@ -20,6 +20,20 @@ impl Secrets {
     /// Returns the choice of an option `--show-secrets`.
     pub(super) fn of_option(show_secrets: bool) -> Self {
         if show_secrets { Self::Shown } else { Self::Redacted }
+    }
+}
+
+/// The files of a version, and the rule by which the cluster reads their lists.
+#[derive(Clone)]
+pub(super) struct StoredFiles {
+    pub(super) files: ConfigFiles,
+    pub(super) rule: ListRule,
+}
+
+impl From<ConfigRevision> for StoredFiles {
+    fn from(revision: ConfigRevision) -> Self {
+        let files = revision.files.into_iter().map(|file| (file.name, file.text)).collect();
+        Self { files, rule: ListRule::from_flag(revision.merges_lists) }
     }
 }
 

@@ -6,23 +6,23 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_config::{
-    ClusterConfig, NodeDocument, SourceNode, SourcePlace, merge_patch, set_node_patch,
-    shared_document,
+    ClusterConfig, ListRule, NodeDocument, SourceNode, SourcePlace, difference, merge_patch,
+    set_node_patch, shared_document,
 };
-use muster_messages::operator::{Member, NodeFileSettings};
+use muster_messages::operator::Member;
 use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::{Value, json};
 
-use super::fetch::name_and_role;
+use super::fetch::{StoredFiles, name_and_role};
 use super::options::ApplyOptions;
 use super::patch::{base, checked};
-use super::removals::values_of;
-use super::review::{replaced_lists, review_and_apply};
+use super::removals::NodeFileValues;
+use super::review::{concerned_node_files, review_and_apply};
 use super::talos::documents::role_of;
 use super::talos::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
-use super::talos::inherit::{kept_items, overlay, overridden, still_inherited};
-use super::talos::layer::{Layer, LayerError, apply_layers};
-use super::talos::merge::{difference, merge, yaml};
+use super::talos::inherit::{kept_items, overlay, still_inherited};
+use super::talos::layer::{Layer, LayerError, apply_keeping_directives};
+use super::talos::merge::{merge, remove_directives, yaml};
 use super::talos::settings::{self, Fields, nest};
 use crate::cli::config_files::reject_blanks;
 use crate::cli::failure::CommandFailure;
@@ -80,11 +80,14 @@ impl PatchMachine {
         let layers: Vec<_> = layers.iter().collect();
         let targets = if api.has_target_node() { targets(api).await? } else { Vec::new() };
         let (before, options) = base(api, self.options).await?;
+        let stored_config = ClusterConfig::unchecked(&before.files);
         let mut change = DraftVersion::of(&before);
-        change.patch(&targets, &layers, &[])?;
-        // A list of the cluster replaces that of node.yaml, so the patch must start from that one.
-        if ClusterConfig::parse(&change.files).is_ok() {
-            let node_files = replaced_lists(api, &change.files, &options).await?;
+        change.patch(&targets, &layers, &BTreeMap::new())?;
+        // The patch may append to a list of node.yaml, or delete one of its items. Only the node knows these.
+        let is_usable =
+            |config: ClusterConfig| config.new_idle_deletions(&stored_config).is_empty();
+        if ClusterConfig::parse(&change.files).is_ok_and(is_usable) {
+            let node_files = concerned_node_files(api, &change.files, &options).await?;
             change = DraftVersion::of(&before);
             change.patch(&targets, &layers, &node_files)?;
         }
@@ -95,12 +98,14 @@ impl PatchMachine {
 
 /// Returns the files in which a node has the document of this file.
 pub(super) fn with_document(
-    before: &ConfigFiles,
+    before: &StoredFiles,
     target: &ConfiguredNode,
     path: &Path,
 ) -> Result<ConfigFiles, CommandFailure> {
     let mut change = DraftVersion::of(before);
-    change.patch_node(target, stored(&json!({})), &[&Layer::read(path)?.not_empty()?])?;
+    let layer = Layer::read(path)?.not_empty()?;
+    reject_blanks(layer.documents())?;
+    change.patch_node(target, &target.settings(before), stored(&json!({})), &[&layer])?;
     change.reject_losses()?;
     change.finish()
 }
@@ -112,7 +117,7 @@ pub(crate) async fn apply_to_members(
     options: ApplyOptions,
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
-    reject_blanks(layers.iter().skip(1).flat_map(Layer::documents))?;
+    reject_blanks(layers.iter().flat_map(Layer::documents))?;
     let targets = targets(api).await?;
     let (before, options) = base(api, options).await?;
     let mut change = DraftVersion::of(&before);
@@ -142,13 +147,17 @@ impl ConfiguredNode {
     }
 
     /// Returns the effective configuration.
-    pub(super) fn document(&self, files: &ConfigFiles) -> Value {
-        let identity = self.identity().map(|(path, value)| (path.to_owned(), value.into()));
-        nest(self.settings(files).effective, &identity.into())
+    pub(super) fn document(&self, stored: &StoredFiles) -> Value {
+        self.with_identity(&self.settings(stored))
     }
 
-    fn settings(&self, files: &ConfigFiles) -> NodeDocument {
-        NodeDocument::of(files, &self.name, self.role)
+    fn with_identity(&self, settings: &NodeDocument) -> Value {
+        let identity = self.identity().map(|(path, value)| (path.to_owned(), value.into()));
+        nest(settings.effective(), &identity.into())
+    }
+
+    fn settings(&self, stored: &StoredFiles) -> NodeDocument {
+        NodeDocument::of(&stored.files, &self.name, self.role, stored.rule)
     }
 
     /// Removes the fields of [`Self::identity`], and reports those that differ.
@@ -170,7 +179,7 @@ impl ConfiguredNode {
 
 /// A new version in the making.
 struct DraftVersion<'a> {
-    before: &'a ConfigFiles,
+    before: &'a StoredFiles,
     files: ConfigFiles,
     findings: Vec<Finding>,
     /// A document for some nodes has changed the section `cluster`.
@@ -180,10 +189,10 @@ struct DraftVersion<'a> {
 }
 
 impl<'a> DraftVersion<'a> {
-    fn of(before: &'a ConfigFiles) -> Self {
+    fn of(before: &'a StoredFiles) -> Self {
         Self {
             before,
-            files: before.clone(),
+            files: before.files.clone(),
             findings: Vec::new(),
             is_wider: false,
             kept: BTreeSet::new(),
@@ -195,40 +204,47 @@ impl<'a> DraftVersion<'a> {
         &mut self,
         targets: &[ConfiguredNode],
         layers: &[&Layer],
-        node_files: &[NodeFileSettings],
+        node_files: &BTreeMap<String, NodeFileValues>,
     ) -> Result<(), LayerError> {
-        let own: BTreeMap<_, _> =
-            node_files.iter().map(|one| (one.node.as_str(), values_of(one))).collect();
         if targets.is_empty() {
-            let before = shared_document(self.before);
-            let mut root = with_fields(&before, common_fields(&own)?);
-            apply_layers(&mut root, layers, &mut self.findings);
+            let before = shared_document(&self.before.files);
+            let mut root = with_fields(&before, common_fields(node_files)?);
+            self.apply(&mut root, layers);
             settings::reduce(&mut root, &mut self.findings);
-            return self.merge(difference(&before, &root.json()));
+            return self.merge(difference(&before, &root.json(), ListRule::Replace));
         }
+        let unknown = NodeFileValues::default();
         for target in targets {
-            let start = with_fields(&target.document(self.before), own.get(target.name.as_str()));
-            self.patch_node(target, start, layers)?;
+            let own = node_files.get(target.name.as_str()).unwrap_or(&unknown);
+            let document = target.settings(self.before).over_node_file(&own.merged);
+            let start = with_fields(&target.with_identity(&document), Some(&own.replaced));
+            self.patch_node(target, &document, start, layers)?;
         }
         Ok(())
+    }
+
+    fn apply(&mut self, root: &mut SourceNode, layers: &[&Layer]) {
+        apply_keeping_directives(root, layers, &mut self.findings);
+        if !self.before.rule.merges() {
+            remove_directives(root);
+        }
     }
 
     /// Makes `root` with the layers the document of a node.
     fn patch_node(
         &mut self,
         target: &ConfiguredNode,
+        document: &NodeDocument,
         mut root: SourceNode,
         layers: &[&Layer],
     ) -> Result<(), LayerError> {
-        apply_layers(&mut root, layers, &mut self.findings);
+        self.apply(&mut root, layers);
         reject_patches(&root)?;
         target.take_identity(&mut root, &mut self.findings);
         settings::reduce(&mut root, &mut self.findings);
-        let (NodeDocument { effective, inherited }, after) =
-            (target.settings(self.before), root.json());
-        let [inherited, own] = [&inherited, &after].map(|one| json!({"machine": one["machine"]}));
-        self.set_patch(target, difference(&inherited, &own))?;
-        self.set_cluster(&effective, &after)
+        let after = root.json();
+        self.set_patch(target, document.patch_for(&after["machine"]))?;
+        self.set_cluster(&document.effective(), &after)
     }
 
     fn reject_losses(&self) -> Result<(), LayerError> {
@@ -244,19 +260,22 @@ impl<'a> DraftVersion<'a> {
     /// out; any other loss fails, because it would remove the stored setting.
     fn replace(&mut self, targets: &[ConfiguredNode], layers: &[&Layer]) -> Result<(), LayerError> {
         let mut document = stored(&json!({}));
-        apply_layers(&mut document, layers, &mut self.findings);
+        self.apply(&mut document, layers);
+        // Its deletions are for the items that the node inherits.
+        let deletions = remove_directives(&mut document.clone());
+        self.findings.retain(|one| !deletions.iter().any(|place| one.is_at(place)));
         reject_patches(&document)?;
         for target in targets {
             let mut root = document.clone();
             target.take_identity(&mut root, &mut self.findings);
-            let NodeDocument { mut effective, inherited } = target.settings(self.before);
+            let settings = target.settings(self.before);
+            let mut effective = settings.effective();
             take_releases(&mut root, &mut effective, &mut self.findings);
             let fields = settings::convert(root, &mut self.findings);
             self.reject_mistakes(fields.is_empty())?;
             let new = nest(json!({}), &fields);
-            let base = still_inherited(&inherited["machine"], &effective["machine"], "");
-            let own = json!({"machine": overlay(&base, &new["machine"], "")});
-            self.set_patch(target, difference(&json!({"machine": inherited["machine"]}), &own))?;
+            let base = still_inherited(&settings.inherited()["machine"], &effective["machine"], "");
+            self.set_patch(target, settings.patch_for(&overlay(&base, &new["machine"], "")))?;
             if let Some(cluster) = new.get("cluster") {
                 let mut after = stored(&effective["cluster"]);
                 merge(&mut after, stored(cluster), &mut self.findings);
@@ -289,9 +308,10 @@ impl<'a> DraftVersion<'a> {
         let patch = patch.map(|patch| yaml(&patch));
         let files = set_node_patch(&self.files, &target.name, patch.as_deref())
             .map_err(|error| LayerError::Invalid(error.in_file("patch")))?;
-        let [before, after] = [&self.files, &files].map(|files| target.settings(files).effective);
+        let [before, after] = [&self.files, &files]
+            .map(|files| NodeDocument::of(files, &target.name, target.role, self.before.rule));
         // The same patch again would move it to the end, and make a new version.
-        if difference(&before, &after).is_some() {
+        if !before.means_the_same(&after) {
             self.files = files;
         }
         Ok(())
@@ -299,7 +319,7 @@ impl<'a> DraftVersion<'a> {
 
     fn set_cluster(&mut self, before: &Value, after: &Value) -> Result<(), LayerError> {
         let [before, after] = [before, after].map(|one| json!({"cluster": one["cluster"]}));
-        let patch = difference(&before, &after);
+        let patch = difference(&before, &after, ListRule::Replace);
         self.is_wider |= patch.is_some();
         self.merge(patch)
     }
@@ -314,9 +334,6 @@ impl<'a> DraftVersion<'a> {
 
     fn finish(self) -> Result<ConfigFiles, CommandFailure> {
         let files = checked(self.files)?;
-        for line in overridden(self.before, &files) {
-            print_notice(&line);
-        }
         if self.is_wider {
             print_notice(
                 "the section `cluster` is the same for all nodes, so its change is not limited to --node",
@@ -350,8 +367,9 @@ fn with_fields(document: &Value, fields: Option<&Fields>) -> SourceNode {
 }
 
 /// Returns the fields that the `node.yaml` of all these nodes have. One list for all cannot keep different ones.
-fn common_fields<'a>(own: &'a BTreeMap<&str, Fields>) -> Result<Option<&'a Fields>, LayerError> {
-    let Some((first, fields)) = own.first_key_value() else { return Ok(None) };
+fn common_fields(all: &BTreeMap<String, NodeFileValues>) -> Result<Option<&Fields>, LayerError> {
+    let own: BTreeMap<_, _> = all.iter().map(|(node, values)| (node, &values.replaced)).collect();
+    let Some((&first, &fields)) = own.first_key_value() else { return Ok(None) };
     for (node, other) in own {
         let mut paths = fields.keys().chain(other.keys());
         if let Some(path) = paths.find(|path| fields.get(*path) != other.get(*path)) {
@@ -368,7 +386,7 @@ fn common_fields<'a>(own: &'a BTreeMap<&str, Fields>) -> Result<Option<&'a Field
 fn take_releases(root: &mut SourceNode, current: &mut Value, findings: &mut Vec<Finding>) {
     let trusted = current["cluster"].as_object_mut().and_then(|cluster| cluster.remove("releases"));
     if let Some(given) = root.take("cluster.releases").filter(|given| !given.is_empty())
-        && difference(&trusted.unwrap_or_default(), &given.json()).is_some()
+        && difference(&trusted.unwrap_or_default(), &given.json(), ListRule::Replace).is_some()
     {
         let why = "it differs from the cluster's; remove it here, and change it with `musterctl config patch`";
         findings.push(Finding::new(&given.place, NOT_CONVERTED, why));
@@ -385,147 +403,4 @@ fn reject_patches(root: &SourceNode) -> Result<(), LayerError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SHARED: &str =
-        "machine:\n  # Stays.\n  sysctls: {vm.a: 1}\n  files: [{path: /a, content: a}]\n";
-
-    fn target(name: &str) -> ConfiguredNode {
-        ConfiguredNode {
-            name: name.parse().unwrap(),
-            role: Role::Worker,
-            cluster: "lab".to_owned(),
-        }
-    }
-
-    fn shared() -> ConfigFiles {
-        [("cluster.yaml".to_owned(), SHARED.to_owned())].into()
-    }
-
-    /// Returns the files, and the lines about what was not applied.
-    fn change(
-        before: &ConfigFiles,
-        verb: &str,
-        nodes: &[&str],
-        text: &str,
-    ) -> (ConfigFiles, Vec<String>) {
-        let targets: Vec<_> = nodes.iter().map(|name| target(name)).collect();
-        let (layer, mut change) = (Layer::parse("f", text).unwrap(), DraftVersion::of(before));
-        let done = match verb {
-            "patch" => change.patch(&targets, &[&layer], &[]),
-            _ => change.replace(&targets, &[&layer]),
-        };
-        done.unwrap();
-        (checked(change.files).unwrap(), lines(&change.findings, NOT_CONVERTED))
-    }
-
-    fn paths(files: &ConfigFiles, node: &str) -> Vec<Value> {
-        let document = target(node).document(files);
-        let files = document["machine"]["files"].as_array().into_iter().flatten();
-        files.map(|file| file["path"].clone()).collect()
-    }
-
-    /// The bug: adding a second file deleted the first.
-    #[test]
-    fn a_patch_appends_for_its_nodes_and_repeating_it_changes_nothing() {
-        let patch = "machine: {files: [{path: /b, content: b, op: create}]}";
-        for (nodes, of_other) in [(&[][..], &["/a", "/b"][..]), (&["a", "c"], &["/a"])] {
-            let (files, lost) = change(&shared(), "patch", nodes, patch);
-            assert_eq!(paths(&files, "a"), ["/a", "/b"], "{lost:?}");
-            assert_eq!(paths(&files, "b"), of_other);
-            assert!(files["cluster.yaml"].contains("# Stays."), "{files:?}");
-            assert_eq!(change(&files, "patch", nodes, patch).0, files);
-        }
-    }
-
-    #[test]
-    fn a_node_can_lose_what_it_inherits() {
-        for patch in [
-            "machine: {sysctls: {vm.a: {$patch: delete}}}",
-            "{kind: SysctlConfig, params: {vm.a: {$patch: delete}}}",
-            "[{op: remove, path: /machine/sysctls/vm.a}]",
-        ] {
-            let (files, lost) = change(&shared(), "patch", &["a"], patch);
-            let values = ["a", "b"]
-                .map(|node| target(node).document(&files)["machine"]["sysctls"]["vm.a"].clone());
-            assert_eq!((values, lost), ([Value::Null, json!(1)], vec![]), "{patch}");
-        }
-    }
-
-    #[test]
-    fn a_document_replaces_the_patch_of_its_node_and_the_rest_is_named() {
-        let (first, _) = change(&shared(), "apply", &["a", "b"], "machine: {nodeLabels: {old: x}}");
-        let text = "machine:\n  type: worker\n  nodeLabels: {new: x}\n  udev: {rules: [a]}\n";
-        let (files, lost) = change(&first, "apply", &["a"], text);
-        let labels =
-            ["a", "b"].map(|node| target(node).document(&files)["machine"]["nodeLabels"].clone());
-        assert_eq!(labels, [json!({"new": "x"}), json!({"old": "x"})]);
-        assert_eq!(paths(&files, "a"), ["/a"]);
-        assert_eq!(lost, ["f:4: machine.udev.rules: Muster has no such setting"]);
-        let shown = yaml(&target("a").document(&files));
-        assert_eq!(change(&files, "apply", &["a"], &shown), (files, vec![]));
-    }
-
-    fn refusal(before: &ConfigFiles, text: &str) -> String {
-        let layer = Layer::parse("f", text).unwrap();
-        DraftVersion::of(before).replace(&[target("a")], &[&layer]).unwrap_err().to_string()
-    }
-
-    /// The bug: these values were dropped, and the stored ones with them.
-    #[test]
-    fn a_document_with_a_bad_value_or_without_a_setting_is_refused() {
-        let redacted = yaml(&target("a").document(&muster_config::redact(&shared())));
-        for (text, words) in [
-            (redacted.as_str(), "is redacted"),
-            (
-                "machine: {nodeLabels: {a: b}, network: {interfaces: [{interface: eth0, addresses: [10.0.0/24]}]}}",
-                "machine.network.interfaces",
-            ),
-            ("machine: {install: {diskSelector: {model: a, serial: null}}}", "empty condition"),
-            ("machine: {type: controlplane, nodeLabels: {a: b}}", "a member cannot change it"),
-            ("services: {web: {image: a}}", "no field is a setting"),
-        ] {
-            let refusal = refusal(&shared(), text);
-            assert!(refusal.contains(words), "{refusal}");
-        }
-    }
-
-    #[test]
-    fn a_document_cannot_change_the_keys_of_releases() {
-        let key = "ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH";
-        let text = format!("cluster: {{releases: {{keys: ['{key}']}}}}");
-        let trusting: ConfigFiles = [("cluster.yaml".to_owned(), text)].into();
-        let shown = yaml(&target("a").document(&trusting));
-        let (layer, mut same) = (Layer::parse("f", &shown).unwrap(), DraftVersion::of(&trusting));
-        same.replace(&[target("a")], &[&layer]).unwrap();
-        assert_eq!((&same.files, same.is_wider, same.kept.len()), (&trusting, false, 0));
-        assert!(refusal(&shared(), &shown).contains("cluster.releases: it differs"));
-    }
-
-    #[test]
-    fn a_round_trip_pins_nothing_and_keeps_deletions() {
-        let deletion = "machine: {sysctls: {vm.a: {$patch: delete}}}";
-        let of_file = "machine: {files: [{path: /a, $patch: delete}]}";
-        for (patch, own) in [
-            (deletion, json!({"sysctls": {"vm.a": null}, "nodeLabels": {"a": "b"}})),
-            (of_file, json!({"files": [], "nodeLabels": {"a": "b"}})),
-        ] {
-            let (first, _) = change(&shared(), "patch", &["a"], patch);
-            let mut document = target("a").document(&first);
-            document["machine"]["nodeLabels"] = json!({"a": "b"});
-            let (files, _) = change(&first, "apply", &["a"], &yaml(&document));
-            assert_eq!(shared_document(&files)["patches"][0]["patch"], json!({"machine": own}));
-        }
-    }
-
-    #[test]
-    fn a_document_keeps_the_shared_items_that_it_does_not_mention() {
-        let with = |path: &str| format!("machine: {{files: [{{path: {path}, content: new}}]}}");
-        let (first, _) = change(&shared(), "apply", &["a"], &with("/b"));
-        assert_eq!(paths(&first, "a"), ["/a", "/b"]);
-        let (second, _) = change(&first, "apply", &["a"], &with("/a"));
-        let files = &target("a").document(&second)["machine"]["files"];
-        assert_eq!(*files, json!([{"path": "/a", "content": "new"}]));
-    }
-}
+mod tests;

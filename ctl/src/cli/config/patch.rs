@@ -6,14 +6,13 @@ use clap::Args;
 use muster_config::{ClusterConfig, ConfigError, SourceNode, merge_patch};
 use muster_types::ConfigFiles;
 
-use super::fetch::{Secrets, fetch};
+use super::fetch::{Secrets, StoredFiles, fetch};
 use super::options::ApplyOptions;
 use super::review::review_and_apply;
-use super::talos::inherit::overridden;
 use crate::cli::config_files::{self as files, ConfigInputError, read_text};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
-use crate::output::{Printer, print_notice};
+use crate::output::Printer;
 
 /// Change some values of the configuration, and keep the others and the comments
 #[derive(Debug, Args)]
@@ -71,27 +70,22 @@ pub(super) async fn patched(
     patches: &[String],
     options: ApplyOptions,
 ) -> Result<(ConfigFiles, ApplyOptions), CommandFailure> {
-    let (before, options) = base(api, options).await?;
-    let mut files = before.clone();
+    let (StoredFiles { mut files, .. }, options) = base(api, options).await?;
     for patch in patches {
         files = merge_patch(&files, patch).map_err(PatchError)?;
     }
-    let files = checked(files)?;
-    for line in overridden(&before, &files) {
-        print_notice(&line);
-    }
-    Ok((files, options))
+    Ok((checked(files)?, options))
 }
 
 /// Returns the files that a change begins with, and options that fail if another version comes between.
 pub(super) async fn base(
     api: &mut ApiClient,
     options: ApplyOptions,
-) -> Result<(ConfigFiles, ApplyOptions), CommandFailure> {
+) -> Result<(StoredFiles, ApplyOptions), CommandFailure> {
     let what = "read the configuration";
     let current = fetch(api, what, options.if_version.unwrap_or(0), Secrets::Shown).await?;
     let options = options.based_on(&current)?;
-    Ok((files::from_messages(current.files), options))
+    Ok((current.into(), options))
 }
 
 pub(super) fn checked(patched: ConfigFiles) -> Result<ConfigFiles, ConfigInputError> {

@@ -1,24 +1,35 @@
 //! All that a new version removes: settings, snapshots, objects of Kubernetes, and what `node.yaml` has. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_config::{
-    ClusterConfig, HostConfig, Manifest, redact, removed_settings, removed_values,
-};
-use muster_messages::operator::{ApplyConfigReply, ManifestLoss, NodeFileSettings};
+use muster_config::{ClusterConfig, HostConfig, Manifest, removed_settings, removed_values};
+use muster_messages::operator::{ApplyConfigReply, ConfigChanges, ManifestLoss};
 use muster_types::text::short_list;
 use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::Value;
 
-/// Returns a line for each removal. `before` is redacted, and `reply` is that of the dry run of `after`.
+use super::fetch::StoredFiles;
+
+/// The values of a node's `node.yaml` that a change concerns, by their paths.
+#[derive(Default)]
+pub(super) struct NodeFileValues {
+    /// The cluster begins to replace these.
+    pub(super) replaced: BTreeMap<String, Value>,
+    /// The cluster's lists merge with these.
+    pub(super) merged: BTreeMap<String, Value>,
+}
+
+/// Returns a line for each removal. Both versions are redacted, and `reply` is that of the dry run of `after`.
 pub(super) fn list(
-    before: &ConfigFiles,
+    before: &StoredFiles,
     after: &ConfigFiles,
     nodes: &[(NodeName, Role)],
     reply: &ApplyConfigReply,
 ) -> Vec<String> {
-    let mut lines = removed_settings(before, &redact(after), nodes);
-    lines.extend(of_node_files(&ClusterConfig::parse(after).unwrap_or_default(), nodes, reply));
+    let mut lines = removed_settings(&before.files, after, nodes, before.rule);
+    let old = ClusterConfig::unchecked(&before.files).with_rule(before.rule);
+    let new = ClusterConfig::unchecked(after).with_rule(before.rule);
+    lines.extend(of_node_files(&old, &new, nodes, reply));
     lines.extend(manifests(reply).iter().flat_map(objects));
     lines
 }
@@ -31,23 +42,40 @@ pub(super) fn of_other_upload(reply: &ApplyConfigReply, name: &str) -> Option<Ve
     (loss.is_replaced || is_unknown).then(|| objects(&loss))
 }
 
-/// Finds a node that has not listed the disks or interfaces of its `node.yaml`, which the change begins to replace.
-pub(super) fn unknown_devices(reply: &ApplyConfigReply) -> Option<(&str, &str)> {
-    let answers = reply.losses.as_ref().map_or(&[][..], |losses| &losses.node_files);
-    reply.changes.iter().find_map(|group| {
-        let mut new = group.changes.iter().filter(|one| one.before.is_none());
-        let list =
-            new.find(|one| ["machine.disks", "machine.network.interfaces"].contains(&&*one.path))?;
-        let silent =
-            group.nodes.iter().find(|node| answers.iter().all(|own| own.node != **node))?;
-        Some((list.path.as_str(), silent.as_str()))
-    })
+/// Returns the fields of `node.yaml` that a change concerns on a node, each with true if it merges there.
+fn concerned_fields(group: &ConfigChanges, merges: bool) -> BTreeMap<&'static str, bool> {
+    let fields = group.changes.iter().filter_map(|change| {
+        let field = HostConfig::field_of(&change.path)?;
+        let is_merged = merges && HostConfig::has_identities(field);
+        (is_merged || change.path == field && change.before.is_none()).then_some((field, is_merged))
+    });
+    fields.collect()
 }
 
-/// Returns the values that a node has sent, by their paths.
-pub(super) fn values_of(own: &NodeFileSettings) -> BTreeMap<String, Value> {
-    let values = own.values.iter().filter(|one| HostConfig::has(&one.path));
-    values.filter_map(|one| Some((one.path.clone(), one.value.parse().ok()?))).collect()
+fn merging_nodes(reply: &ApplyConfigReply) -> BTreeSet<&String> {
+    reply.losses.iter().flat_map(|losses| &losses.merging_nodes).collect()
+}
+
+/// Returns the values that the nodes have sent in a dry run, by the names of the nodes.
+pub(super) fn node_files(reply: &ApplyConfigReply) -> BTreeMap<String, NodeFileValues> {
+    let answers = reply.losses.iter().flat_map(|losses| &losses.node_files);
+    let answers: BTreeMap<_, _> = answers.map(|own| (&own.node, &own.values)).collect();
+    let merging = merging_nodes(reply);
+    let mut found = BTreeMap::new();
+    for group in &reply.changes {
+        for node in &group.nodes {
+            let Some(sent) = answers.get(node) else { continue };
+            let fields = concerned_fields(group, merging.contains(node));
+            let mut own = NodeFileValues::default();
+            for one in *sent {
+                let Some(is_merged) = fields.get(one.path.as_str()) else { continue };
+                let values = if *is_merged { &mut own.merged } else { &mut own.replaced };
+                values.extend(one.value.parse().ok().map(|value| (one.path.clone(), value)));
+            }
+            found.insert(node.clone(), own);
+        }
+    }
+    found
 }
 
 /// An older node compares no objects, so each changed manifest may lose some.
@@ -71,30 +99,50 @@ fn objects(loss: &ManifestLoss) -> Vec<String> {
     named.chain(loss.is_incomplete.then_some(others)).collect()
 }
 
-/// Lists the items of `node.yaml` that are missing where a field of the cluster begins to replace them.
+/// Returns the items and values of `node.yaml` that these settings of the cluster hide.
+fn hidden(own: &BTreeMap<String, Value>, cluster: &HostConfig) -> BTreeSet<String> {
+    let kept = cluster.over_written(own);
+    let of_field =
+        |(path, value)| removed_values(path, value, kept.get(path).unwrap_or(&Value::Null));
+    own.iter().map(|(path, value)| (path.as_str(), value)).flat_map(of_field).collect()
+}
+
+/// Lists the items of `node.yaml` that the cluster's settings begin to hide.
 fn of_node_files(
-    after: &ClusterConfig,
+    old: &ClusterConfig,
+    new: &ClusterConfig,
     nodes: &[(NodeName, Role)],
     reply: &ApplyConfigReply,
 ) -> Vec<String> {
-    let answers = reply.losses.iter().flat_map(|losses| &losses.node_files);
-    let answers: BTreeMap<_, _> = answers.map(|own| (&own.node, values_of(own))).collect();
+    let answers = node_files(reply);
+    let merging = merging_nodes(reply);
     let roles: BTreeMap<_, _> = nodes.iter().map(|node| (node.0.as_str(), node)).collect();
-    let (mut losers, mut silent) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut losers = BTreeMap::<_, Vec<_>>::new();
+    let mut silent = BTreeMap::<_, Vec<_>>::new();
     for group in &reply.changes {
-        let new = group.changes.iter().filter(|one| one.before.is_none());
-        for path in new.map(|change| &change.path).filter(|path| HostConfig::has(path)) {
-            for node in &group.nodes {
-                let Some((own, (name, role))) = answers.get(node).zip(roles.get(node.as_str()))
-                else {
-                    silent.entry(path).or_default().push(node.clone());
-                    continue;
-                };
-                let kept = after.settings(name, *role).host.as_written().remove(path);
-                let own = own.get(path).unwrap_or(&Value::Null);
-                for item in removed_values(path, own, &kept.unwrap_or_default()) {
-                    losers.entry(item).or_default().push(node.clone());
+        for node in &group.nodes {
+            let fields = concerned_fields(group, merging.contains(node));
+            if fields.is_empty() {
+                continue;
+            }
+            let host_in = |config: &ClusterConfig| {
+                roles.get(node.as_str()).map(|(name, role)| config.settings(name, *role).host)
+            };
+            let hosts = host_in(old).zip(host_in(new));
+            let Some((own, (before, after))) = answers.get(node).zip(hosts.as_ref()) else {
+                for (field, is_merged) in fields {
+                    let only_adds = hosts.as_ref().is_some_and(|(_, it)| it.only_adds_to(field));
+                    if !(is_merged && only_adds) {
+                        silent.entry(field).or_default().push(node.clone());
+                    }
                 }
+                continue;
+            };
+            let mut items =
+                hidden(&own.replaced, &HostConfig { merged_lists: None, ..after.clone() });
+            items.extend(&hidden(&own.merged, after) - &hidden(&own.merged, before));
+            for item in items {
+                losers.entry(item).or_default().push(node.clone());
             }
         }
     }
@@ -108,7 +156,7 @@ fn of_node_files(
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::operator::{ConfigChange, ConfigChanges};
+    use muster_messages::operator::ConfigChange;
 
     use super::*;
 
@@ -128,7 +176,8 @@ mod tests {
         let changes = vec![ConfigChanges { nodes: vec!["a".to_owned()], changes }];
         let (reply, none) =
             (ApplyConfigReply { changes, ..Default::default() }, ConfigFiles::new());
-        let lines = list(&none, &none, &[("a".parse().unwrap(), Role::Worker)], &reply);
+        let stored = StoredFiles { files: none.clone(), rule: muster_config::ListRule::Replace };
+        let lines = list(&stored, &none, &[("a".parse().unwrap(), Role::Worker)], &reply);
         assert!(
             lines.len() == 2 && lines[0].contains("disks") && lines[1].contains("web"),
             "{lines:?}"

@@ -1,15 +1,17 @@
 //! The one way to a new version: a dry run, the consent to all that it removes, then the change.
 
-use muster_config::{ClusterConfig, redact};
-use muster_messages::operator::{ApplyConfigReply, ApplyConfigRequest, NodeFileSettings};
-use muster_types::ConfigFiles;
+use std::collections::BTreeMap;
+
+use muster_config::{ClusterConfig, keeps_object_file, redact};
+use muster_messages::operator::{ApplyConfigReply, ApplyConfigRequest};
 use muster_types::time::whole_millis;
+use muster_types::{ConfigFiles, OBJECT_FILE};
 
 use super::applied::Applied;
 use super::error::ApplyError;
-use super::fetch::{Secrets, fetch, members};
+use super::fetch::{Secrets, StoredFiles, fetch, members};
 use super::options::{ApplyOptions, Mode};
-use super::removals;
+use super::removals::{self, NodeFileValues};
 use crate::cli::config_files as files;
 use crate::cli::confirm::{confirm, confirm_removals, has_terminal};
 use crate::cli::upload_file::hooks_notice;
@@ -81,29 +83,37 @@ async fn preview(
         return Err(ApplyError::NameTaken { name, removals });
     }
     let current = fetch(api, "read the configuration", reply.version, Secrets::Redacted).await?;
-    let mut before = files::from_messages(current.files);
-    if muster_config::keeps_object_file(files) {
-        before.remove(muster_types::OBJECT_FILE);
-    }
-    let removals = removals::list(&before, files, &members(api).await?, &reply);
+    let trial = current.trial;
+    let before = StoredFiles::from(current);
+    let after = with_kept_file(redact(files), files, &before.files);
+    let removals = removals::list(&before, &after, &members(api).await?, &reply);
     let mut preview = Applied::new(reply, true);
     preview.removals = removals;
-    preview.confirm_within_ms = current.trial.map(|trial| trial.left_ms);
+    preview.confirm_within_ms = trial.map(|trial| trial.left_ms);
     Ok(preview)
 }
 
-/// Returns the lists of `node.yaml` that these files would begin to replace. Changes nothing.
-pub(super) async fn replaced_lists(
+/// Adds the file of the MusterConfig object in `current` to `shown`, if the cluster adds it to the files `own`. `shown`
+/// is `own` or its redacted copy.
+pub(super) fn with_kept_file(
+    mut shown: ConfigFiles,
+    own: &ConfigFiles,
+    current: &ConfigFiles,
+) -> ConfigFiles {
+    if let Some(text) = current.get(OBJECT_FILE).filter(|_| keeps_object_file(own)) {
+        shown.insert(OBJECT_FILE.to_owned(), text.clone());
+    }
+    shown
+}
+
+/// Returns the values of the nodes' `node.yaml` that a change to these files concerns. Changes nothing.
+pub(super) async fn concerned_node_files(
     api: &mut ApiClient,
     files: &ConfigFiles,
     options: &ApplyOptions,
-) -> Result<Vec<NodeFileSettings>, ApplyError> {
+) -> Result<BTreeMap<String, NodeFileValues>, ApplyError> {
     let message = ApplyConfigRequest { only_losses: true, ..request(files, options) };
-    let reply = dry_run(api, files, message).await?;
-    if let Some((path, node)) = removals::unknown_devices(&reply) {
-        return Err(ApplyError::UnknownList { path: path.to_owned(), node: node.to_owned() });
-    }
-    Ok(reply.losses.unwrap_or_default().node_files)
+    Ok(removals::node_files(&dry_run(api, files, message).await?))
 }
 
 fn request(files: &ConfigFiles, options: &ApplyOptions) -> ApplyConfigRequest {
@@ -158,10 +168,11 @@ async fn explain_conflict(
     own: &ConfigFiles,
 ) -> ApplyError {
     match fetch(api, "read the configuration", 0, Secrets::Redacted).await {
-        Ok(current) if current.version != base => ApplyError::Conflict {
-            refusal,
-            diff: files::diff(&files::from_messages(current.files), &redact(own)),
-        },
+        Ok(current) if current.version != base => {
+            let current = files::from_messages(current.files);
+            let diff = files::diff(&current, &with_kept_file(redact(own), own, &current));
+            ApplyError::Conflict { refusal, diff }
+        }
         _ => refusal.into(),
     }
 }

@@ -8,7 +8,7 @@ use muster_types::ConfigFiles;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::fetch::{Secrets, fetch};
+use super::fetch::{Secrets, StoredFiles, fetch};
 use super::talos::merge::yaml;
 use super::{machine, options};
 use crate::cli::answers::show_answers;
@@ -194,17 +194,19 @@ impl NodesView {
         secrets: Secrets,
     ) -> Result<(), CallError> {
         let Some(version) = self.nodes.iter().map(|node| node.version).max() else { return Ok(()) };
-        let files = files::from_messages(
-            fetch(api, "read the configuration", version, secrets).await?.files,
-        );
+        let stored =
+            StoredFiles::from(fetch(api, "read the configuration", version, secrets).await?);
         for target in machine::targets(api).await? {
             let node = self.nodes.iter_mut().find(|node| node.node == target.name.to_string());
             if let Some(node) = node {
-                node.spec = Some(target.document(&files));
+                node.spec = Some(target.document(&stored));
             }
         }
-        self.config =
-            Some(ConfigView { is_redacted: secrets == Secrets::Redacted, version, files });
+        self.config = Some(ConfigView {
+            is_redacted: secrets == Secrets::Redacted,
+            version,
+            files: stored.files,
+        });
         Ok(())
     }
 }

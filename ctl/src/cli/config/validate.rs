@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::ClusterConfig;
 use serde::Serialize;
 
 use crate::cli::config_files::{self as files, ConfigInputError};
@@ -28,10 +27,7 @@ impl Validate {
 /// Judges the files as a first version, for a cluster whose network is not known.
 fn check(path: &Path) -> Result<Valid, ConfigInputError> {
     let files = files::read_checked(path)?;
-    let config = ClusterConfig::parse(&files).map_err(ConfigInputError::Invalid)?;
-    config
-        .check_additions(&ClusterConfig::default(), None)
-        .map_err(ConfigInputError::RefusedAdditions)?;
+    files::check_first_version(&files)?;
     Ok(Valid { files: files.into_keys().collect() })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_config::{ClusterConfig, HostConfig, ManifestSource, NodeSettings};
+use muster_config::{HostConfig, ListRule, ManifestSource, NodeSettings};
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
@@ -28,10 +28,17 @@ impl NodeCalls {
         request: wire::ApplyConfigRequest,
     ) -> Result<wire::NodeConfigStatus, Status> {
         let files = request.files.into_iter().map(|file| (file.name, file.text)).collect();
-        let config = ClusterConfig::parse(&files)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let config = agreed::parse(&files, ListRule::from_flag(request.merges_lists))
+            .map_err(Status::invalid_argument)?;
         let (settings, paths) =
             (config.settings(&self.node.name, self.node.role), Arc::clone(&self.node.paths));
+        let own_host = self.own_host(config.list_rule()).await?;
+        let node_file = own_host.as_ref().map(|own| node_file_settings(own, &settings.host));
+        let host_problems = host_problems(own_host, settings.host.clone()).await?;
+        if request.only_losses {
+            let problems = agreed::problem_messages(host_problems, BTreeMap::new());
+            return Ok(wire::NodeConfigStatus { problems, node_file, ..Default::default() });
+        }
         let ineffective =
             agreed::ineffective(&settings, self.node.role, paths.kubernetes.is_some());
         let mut problems = agreed::refused(&settings);
@@ -54,11 +61,7 @@ impl NodeCalls {
             let wanted = settings.kubernetes.api_access.floating.clone();
             problems.extend(floating::foresee_problems(wanted, group.state()).await);
         }
-        if muster_os::paths::is_muster_os() {
-            let host = settings.host.clone();
-            problems.extend(blocking(move || muster_os::host::foresee_problems(&host)).await?);
-        }
-        let node_file = self.replaced_settings(&settings.host).await?;
+        problems.extend(host_problems);
         let devices = settings.devices.clone();
         problems.extend(blocking(move || agreed::missing_devices(&devices)).await?);
         let resources = agreed::resources(settings, paths.kubernetes.is_some());
@@ -72,28 +75,17 @@ impl NodeCalls {
         Ok(wire::NodeConfigStatus { problems, node_file, ..Default::default() })
     }
 
-    /// Returns the machine's own values of the fields that the cluster sets; `None` if they cannot be read.
-    async fn replaced_settings(
-        &self,
-        cluster: &HostConfig,
-    ) -> Result<Option<wire::NodeFileSettings>, Status> {
+    /// Returns the settings of this machine without those of the cluster; `None` if they cannot be read.
+    async fn own_host(&self, rule: ListRule) -> Result<Option<HostConfig>, Status> {
+        if !muster_os::paths::is_muster_os() {
+            return Ok(Some(self.node.own_host.clone()));
+        }
         // There the file may have been replaced since the start, and a platform may add its network.
-        let own = if muster_os::paths::is_muster_os() {
-            let read = || {
-                MachineDefinition::new(MachineDefinition::stored().ok()?.node_file).config().ok()
-            };
-            blocking(read).await?.map(|config| config.host)
-        } else {
-            Some(self.node.own_host.clone())
+        let read = move || {
+            let stored = MachineDefinition::stored().ok()?;
+            MachineDefinition { cluster: HostConfig::empty(rule), ..stored }.config().ok()
         };
-        let replaced = cluster.values();
-        Ok(own.map(|own| {
-            let values =
-                own.as_written().into_iter().filter(|(path, _)| replaced.contains_key(path));
-            let values =
-                values.map(|(path, value)| wire::ConfigValue { path, value: value.to_string() });
-            wire::NodeFileSettings { values: values.collect(), ..Default::default() }
-        }))
+        Ok(blocking(read).await?.map(|config| config.host))
     }
 
     /// Lets the programs of Kubernetes check their flags and documents.
@@ -155,5 +147,37 @@ impl NodeCalls {
                 (node.config.flags.get(unit.as_str()), node.kubernetes.started_flags.get(&unit));
             agreed.into_iter().chain(started).cloned().collect()
         })
+    }
+}
+
+/// Returns the machine's own lists with identities, and its own values of the other fields that the cluster sets.
+fn node_file_settings(own: &HostConfig, cluster: &HostConfig) -> wire::NodeFileSettings {
+    let set_by_cluster = cluster.values();
+    let mut values = own.as_written();
+    values.retain(|path, _| HostConfig::has_identities(path) || set_by_cluster.contains_key(path));
+    let values = values
+        .into_iter()
+        .map(|(path, value)| wire::ConfigValue { path, value: value.to_string() });
+    wire::NodeFileSettings { values: values.collect(), ..Default::default() }
+}
+
+/// Returns what a machine of Muster OS cannot have of the cluster's settings, together with its own lists.
+async fn host_problems(
+    own: Option<HostConfig>,
+    cluster: HostConfig,
+) -> Result<BTreeMap<String, String>, Status> {
+    if !muster_os::paths::is_muster_os() {
+        return Ok(BTreeMap::new());
+    }
+    // What the cluster leaves alone is no problem of this change.
+    let HostConfig { interfaces, disks, .. } = own.unwrap_or_default();
+    let touched = HostConfig {
+        interfaces: interfaces.filter(|_| cluster.interfaces.is_some()),
+        disks: disks.filter(|_| cluster.disks.is_some()),
+        ..HostConfig::default()
+    };
+    match touched.with_cluster(&cluster) {
+        Ok(host) => blocking(move || muster_os::host::foresee_problems(&host)).await,
+        Err(why) => Ok([("machine".to_owned(), why)].into()),
     }
 }

@@ -6,7 +6,7 @@ use muster_types::NodeId;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use crate::config::agreed::keep_settings_of;
+use crate::config::agreed::{keep_settings_of, list_rule};
 use crate::raft::RaftGroup;
 
 /// All workers ask at once after a change, and Raft needs a processor meanwhile.
@@ -20,13 +20,15 @@ pub(super) async fn fetch(group: &RaftGroup, caller: NodeId) -> Result<FetchConf
         member.ok_or_else(|| Status::unavailable("this node does not know the caller yet"))?;
     let (name, mut reply) =
         (member.name.clone(), view::current_config(&state, group.deadline_time()));
+    let rule = list_rule(&state);
+    reply.merges_lists = rule.merges();
     if member.is_control_plane() {
         return Ok(reply);
     }
     let filtered = tokio::task::spawn_blocking(move || {
-        keep_settings_of(&name, &mut reply.files);
+        keep_settings_of(&name, &mut reply.files, rule);
         if let Some(fallback) = &mut reply.fallback {
-            keep_settings_of(&name, &mut fallback.files);
+            keep_settings_of(&name, &mut fallback.files, rule);
         }
         reply
     });

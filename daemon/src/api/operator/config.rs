@@ -1,11 +1,11 @@
 //! Operator calls about the configuration that all nodes agree on. The state keeps its versions; here a new
 //! one is checked, and compared with the current one for each node.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use muster_config::{ClusterConfig, HostConfig, KubernetesSettings, MACHINE, NodeSettings};
+use muster_config::{ClusterConfig, KubernetesSettings, ListRule, NodeChanges, SettingChange};
 use muster_config::{Manifest, PodDnsConfig};
 use muster_config::{redact, redact_changes};
 use muster_messages::{OperatorMethod, operator as wire};
@@ -13,8 +13,7 @@ use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{
     AuditAction, AuditActor, ClusterState, Command, CommandOutcome, ConfigRevision,
 };
-use muster_types::kubernetes::is_worker_unit;
-use muster_types::text::sanitize;
+use muster_types::text::{sanitize, short_lines};
 use muster_types::time::whole_millis;
 use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
 use tonic::Status;
@@ -43,7 +42,8 @@ async fn request_for(
     let name = member.name.clone();
     let filtered = tokio::task::spawn_blocking(move || {
         let all = request.files.into_iter().map(|file| (file.name, file.text)).collect();
-        let own = muster_config::settings_of_worker(&all, &name).into_iter();
+        let rule = ListRule::from_flag(request.merges_lists);
+        let own = muster_config::settings_of_worker(&all, &name, rule).into_iter();
         request.files = own.map(|(name, text)| wire::ConfigFile { name, text }).collect();
         request.message.clear();
         request
@@ -86,14 +86,15 @@ impl OperatorContext {
         let (state, node) = (self.current().await?, self.target(caller)?);
         let member = state.member(&node).ok_or_else(|| Status::not_found("no such member"))?;
         let revision = find(&state, ConfigVersion(request.version))?;
-        let mut settings = parse(&revision.files)?.settings(&member.name, member.role);
-        if request.show_secrets {
+        let config = parse(&state, &revision.files)?;
+        let values = if request.show_secrets {
             let subject = format!("config version {} of {}", revision.version, member.name);
             self.allow_secrets(caller, &subject).await?;
+            config.values(&member.name, member.role)
         } else {
-            settings = settings.redacted();
-        }
-        let values = settings.values().into_iter();
+            config.redacted_values(&member.name, member.role)
+        };
+        let values = values.into_iter();
         Ok(wire::EffectiveConfigReply {
             node: member.name.to_string(),
             version: revision.version.0,
@@ -116,9 +117,12 @@ impl OperatorContext {
         mut request: wire::ApplyConfigRequest,
     ) -> Result<wire::ApplyConfigReply, Status> {
         let state = self.before_change().await?;
+        request.merges_lists = agreed::list_rule(&state).merges();
         let notice = ownership::respect(&state, caller.actor, &mut request)?;
+        let overridden = overridden(&state, &request);
         let mut reply = Box::pin(self.apply_files(caller, &state, request)).await?;
         reply.problems.extend(notice);
+        reply.problems.extend(overridden);
         Ok(reply)
     }
 
@@ -136,14 +140,16 @@ impl OperatorContext {
         let old = agreed::of_state(state).unwrap_or_default();
         let network = state.kubernetes().map(|kubernetes| &kubernetes.network);
         after.check_additions(&old, network).map_err(Status::invalid_argument)?;
-        check_blanks(state, &apply.files, &after.new_blanks(&old))?;
+        check_oversights(state, &apply.files, &after.new_blanks(&old))?;
+        check_oversights(state, &apply.files, &after.new_idle_deletions(&old))?;
         self.check_uploads(&old, &after)?;
         let manifests = [&*old, &after].map(ClusterConfig::manifests);
         let comparison = tokio::task::spawn_blocking(move || {
-            (changes(&old, &after, &nodes), after.unused_patches(&nodes))
+            check_merged_lists(&old, &after, &nodes)?;
+            Ok::<_, Status>((changes(&old, &after, &nodes), after.unused_patches(&nodes)))
         });
         let (changes, unused_patches) =
-            comparison.await.map_err(|error| Status::internal(error.to_string()))?;
+            comparison.await.map_err(|error| Status::internal(error.to_string()))??;
         let mut reply = wire::ApplyConfigReply {
             version: before.version.0,
             changes,
@@ -178,9 +184,10 @@ impl OperatorContext {
         [before, after]: [Vec<Manifest>; 2],
         mut reply: wire::ApplyConfigReply,
     ) -> Result<wire::ApplyConfigReply, Status> {
-        let asked = reply.changes.iter().filter(|group| {
-            !request.only_losses || config_losses::newly_replaced(group).next().is_some()
-        });
+        let asked = reply
+            .changes
+            .iter()
+            .filter(|group| !request.only_losses || !config_losses::host_fields(group).is_empty());
         let names = asked.flat_map(|group| group.nodes.clone()).collect();
         let mut answers = self.ask_machines(caller, names, request).await;
         let node_files = config_losses::take_node_files(&reply.changes, &mut answers);
@@ -197,7 +204,8 @@ impl OperatorContext {
         let manifests = tokio::task::spawn_blocking(compare).await;
         let manifests = manifests.map_err(|error| Status::internal(error.to_string()))?;
         reply.problems = answers;
-        reply.losses = Some(wire::ConfigLosses { manifests, node_files });
+        let merging_nodes = config_losses::merging_nodes(&self.group.state(), &reply.changes);
+        reply.losses = Some(wire::ConfigLosses { manifests, node_files, merging_nodes });
         Ok(reply)
     }
 
@@ -207,9 +215,8 @@ impl OperatorContext {
         caller: &CallContext,
         answers: &mut Vec<wire::NodeConfigStatus>,
     ) -> Result<(), Status> {
-        let files = find(&self.group.state(), ConfigVersion::NONE)?.files.clone();
-        let files = files.into_iter().map(|(name, text)| wire::ConfigFile { name, text }).collect();
-        let current = wire::ApplyConfigRequest { files, dry_run: true, ..Default::default() };
+        let state = self.group.state();
+        let current = dry_run_of_current(&state, agreed::list_rule(&state))?;
         let failing = answers.iter().filter(|one| !one.problems.is_empty());
         let names = failing.map(|one| one.node.clone()).collect();
         for old in self.ask_machines(caller, names, &current).await {
@@ -275,7 +282,7 @@ impl OperatorContext {
     }
 
     /// Returns the answer of each node to a dry run, or the reason why it has given none in time.
-    async fn ask_machines(
+    pub(super) async fn ask_machines(
         &self,
         caller: &CallContext,
         names: Vec<String>,
@@ -361,8 +368,56 @@ fn units_with_new_flags(group: &wire::ConfigChanges) -> Vec<&'static str> {
     set.filter_map(|change| KubernetesSettings::unit_of(&change.path)).collect()
 }
 
-/// Refuses new blanks, unless the files are those of a stored version.
-fn check_blanks(state: &ClusterState, files: &ConfigFiles, new: &[String]) -> Result<(), Status> {
+/// Returns the request with which the nodes check the current version.
+pub(super) fn dry_run_of_current(
+    state: &ClusterState,
+    rule: ListRule,
+) -> Result<wire::ApplyConfigRequest, Status> {
+    let files = find(state, ConfigVersion::NONE)?.files.clone();
+    let files = files.into_iter().map(|(name, text)| wire::ConfigFile { name, text }).collect();
+    let merges_lists = rule.merges();
+    Ok(wire::ApplyConfigRequest { files, dry_run: true, merges_lists, ..Default::default() })
+}
+
+/// Returns a notice about the changes for all nodes that a patch keeps from some.
+fn overridden(
+    state: &ClusterState,
+    request: &wire::ApplyConfigRequest,
+) -> Option<wire::NodeConfigStatus> {
+    let before = state.current_revision()?;
+    let after = request.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect();
+    let found = muster_config::overridden(&before.files, &after, agreed::list_rule(state));
+    let problems = agreed::problem_messages(BTreeMap::new(), found);
+    let node = "cluster".to_owned();
+    (!problems.is_empty()).then(|| wire::NodeConfigStatus { node, problems, ..Default::default() })
+}
+
+/// Refuses lists that begin to contradict each other on a node.
+fn check_merged_lists(
+    old: &ClusterConfig,
+    new: &ClusterConfig,
+    nodes: &[(NodeName, Role)],
+) -> Result<(), Status> {
+    let known = old.merge_problems(nodes);
+    let mut lines = new.merge_problems(nodes);
+    lines.retain(|line| !known.contains(line));
+    if lines.is_empty() {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "{}
+nothing was changed
+try: `$patch: delete` in the item that the node must not get",
+        short_lines(lines)
+    )))
+}
+
+/// Refuses new blanks or deletions without an item, unless the files are those of a stored version.
+fn check_oversights(
+    state: &ClusterState,
+    files: &ConfigFiles,
+    new: &[String],
+) -> Result<(), Status> {
     if new.is_empty() || state.revisions().any(|stored| stored.files == *files) {
         return Ok(());
     }
@@ -442,13 +497,15 @@ pub(super) fn find(
     })
 }
 
-fn parse(files: &ConfigFiles) -> Result<ClusterConfig, Status> {
-    ClusterConfig::parse(files).map_err(|error| Status::invalid_argument(error.to_string()))
+fn parse(state: &ClusterState, files: &ConfigFiles) -> Result<ClusterConfig, Status> {
+    let config =
+        ClusterConfig::parse(files).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(config.with_rule(agreed::list_rule(state)))
 }
 
 /// Parses a new version. Refuses a field that a node of the cluster's feature level could not read.
 fn parse_new(state: &ClusterState, files: &ConfigFiles) -> Result<ClusterConfig, Status> {
-    let config = parse(files)?;
+    let config = parse(state, files)?;
     state.check_feature_level(config.feature_level()).map_err(refusal_status)?;
     Ok(config)
 }
@@ -486,6 +543,7 @@ fn summary(
         message: revision.message.clone(),
         files: Vec::new(),
         trial: trial(state, now).filter(|_| is_current),
+        merges_lists: agreed::list_rule(state).merges(),
     }
 }
 
@@ -502,39 +560,17 @@ fn changes(
     new: &ClusterConfig,
     nodes: &[(NodeName, Role)],
 ) -> Vec<wire::ConfigChanges> {
-    let mut found: Vec<wire::ConfigChanges> = Vec::new();
-    let mut nodes = nodes.to_vec();
-    nodes.sort_by(|one, other| one.0.cmp(&other.0));
-    for (name, role) in &nodes {
-        let settings = [old, new].map(|config| config.settings(name, *role));
-        let [before, after] = settings.each_ref().map(NodeSettings::values);
-        let [shown_before, shown_after] = settings.map(|settings| settings.redacted().values());
-        let paths: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-        let changes =
-            paths.into_iter().filter(|path| before.get(*path) != after.get(*path)).map(|path| {
-                wire::ConfigChange {
-                    path: path.clone(),
-                    before: shown_before.get(path).cloned(),
-                    after: shown_after.get(path).cloned(),
-                    restarts: KubernetesSettings::unit_of(path)
-                        .or_else(|| HostConfig::needs_reboot(path).then_some(MACHINE))
-                        .unwrap_or_default()
-                        .to_owned(),
-                }
-            });
-        let applies = |change: &wire::ConfigChange| {
-            *role == Role::ControlPlane
-                || ["", MACHINE].contains(&change.restarts.as_str())
-                || is_worker_unit(&change.restarts)
-        };
-        let changes: Vec<_> = changes.filter(applies).collect();
-        match found.iter_mut().find(|known| known.changes == changes) {
-            _ if changes.is_empty() => {}
-            Some(known) => known.nodes.push(name.to_string()),
-            None => found.push(wire::ConfigChanges { nodes: vec![name.to_string()], changes }),
-        }
-    }
-    found
+    let change = |SettingChange { path, before, after, restarts }| wire::ConfigChange {
+        path,
+        before,
+        after,
+        restarts: restarts.unwrap_or_default().to_owned(),
+    };
+    let group = |NodeChanges { nodes, changes }| wire::ConfigChanges {
+        nodes: nodes.iter().map(ToString::to_string).collect(),
+        changes: changes.into_iter().map(change).collect(),
+    };
+    muster_config::plan(old, new, nodes).into_iter().map(group).collect()
 }
 
 #[cfg(test)]

@@ -6,21 +6,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_config::{HostConfig, Manifest};
 use muster_kubernetes::manifests::KEPT_KINDS;
 use muster_messages::operator as wire;
+use muster_state::{ClusterState, Member};
 use muster_types::kubernetes::ObjectName;
 use muster_units::releases::ReleaseStore;
+use muster_units::units::ProgramVersion;
 
+use crate::config::agreed;
 use crate::kubernetes::manifest_files;
 
 /// Most objects in one reply. With the longest names they stay below the limit of a message.
 const MAX_LISTED: usize = 2048;
 
-/// Returns the fields that the cluster begins to set for these nodes, and that then replace those of `node.yaml`.
-pub(super) fn newly_replaced(group: &wire::ConfigChanges) -> impl Iterator<Item = &String> {
-    let new = group.changes.iter().filter(|change| change.before.is_none());
-    new.map(|change| &change.path).filter(|path| HostConfig::has(path))
+/// The first version whose workers merge the cluster's lists with those of `node.yaml`.
+const FIRST_WITH_MERGED_LISTS: ProgramVersion = ProgramVersion { major: 0, minor: 3, patch: 0 };
+
+/// Returns the changed fields that `node.yaml` has too.
+pub(super) fn host_fields(group: &wire::ConfigChanges) -> BTreeSet<&'static str> {
+    group.changes.iter().filter_map(|change| HostConfig::field_of(&change.path)).collect()
 }
 
-/// Removes the settings of `node.yaml` from the answers to a dry run, and returns the newly replaced ones.
+/// Returns the nodes with such a change that merge lists. A worker may be older than the cluster's feature level.
+pub(super) fn merging_nodes(state: &ClusterState, groups: &[wire::ConfigChanges]) -> Vec<String> {
+    if !agreed::list_rule(state).merges() {
+        return Vec::new();
+    }
+    let merges = |member: &Member| {
+        member.is_control_plane() || member.version.parse() >= Some(FIRST_WITH_MERGED_LISTS)
+    };
+    let groups = groups.iter().filter(|group| !host_fields(group).is_empty());
+    let names = groups.flat_map(|group| &group.nodes);
+    names.filter(|name| state.find(name).is_ok_and(merges)).cloned().collect()
+}
+
+/// Removes the settings of `node.yaml` from the answers to a dry run, and returns those of the changed fields.
 pub(super) fn take_node_files(
     groups: &[wire::ConfigChanges],
     answers: &mut [wire::NodeConfigStatus],
@@ -31,10 +49,10 @@ pub(super) fn take_node_files(
         .collect();
     let mut found = Vec::new();
     for group in groups {
-        let paths: Vec<_> = newly_replaced(group).collect();
+        let paths = host_fields(group);
         for node in group.nodes.iter().filter(|_| !paths.is_empty()) {
             let Some(mut own) = answered.remove(node) else { continue };
-            own.values.retain(|value| paths.contains(&&value.path));
+            own.values.retain(|value| paths.contains(value.path.as_str()));
             found.push(wire::NodeFileSettings { node: node.clone(), ..own });
         }
     }

@@ -1,6 +1,7 @@
 //! The operator call that raises the feature level, and prepares Kubernetes for it.
 
 use futures::future::join_all;
+use muster_config::{ListRule, MERGED_LISTS};
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, exposure, pod_security};
 use muster_kubernetes::spec::{KeyFile, SpecReceiver};
 use muster_messages::operator as wire;
@@ -12,8 +13,10 @@ use muster_types::FeatureLevel;
 use tonic::Status;
 
 use super::OperatorContext;
+use super::config::dry_run_of_current;
 use super::context::{CallContext, not_begun, refusal_status};
 use super::level_changes::{self, Workloads};
+use super::list_gains::{self, Answers};
 use crate::config::agreed;
 use crate::health::network_policies::{older_workers, without_pod_security};
 
@@ -28,9 +31,13 @@ impl OperatorContext {
         let mut reply = wire::FinishUpgradeReply::default();
         if level > state.feature_level() {
             check_raise(&state, level, &request)?;
+            state.check_support(level).map_err(refusal_status)?;
+            // First, because it may refuse and changes nothing.
+            if agreed::list_rule(&state) != ListRule::at(level) && level >= MERGED_LISTS {
+                reply.changes = Box::pin(self.gains_of_merged_lists(caller, &state)).await?;
+            }
             if state.feature_level() < POD_CONFINEMENT && level >= POD_CONFINEMENT {
-                state.check_support(level).map_err(refusal_status)?;
-                reply.changes = Box::pin(self.prepare_level_6(&state, &request)).await?;
+                reply.changes.extend(Box::pin(self.prepare_level_6(&state, &request)).await?);
             }
             if !request.dry_run {
                 let raise = RaiseFeatureLevel { level, by: caller.actor };
@@ -41,6 +48,28 @@ impl OperatorContext {
         }
         reply.feature_levels = Some(feature_levels(&*self.current().await?));
         Ok(reply)
+    }
+
+    /// Asks every node what its `node.yaml` has, and whether it could use the merged lists.
+    async fn gains_of_merged_lists(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+    ) -> Result<Vec<wire::LevelChange>, Status> {
+        let config = agreed::of_state(state).map_err(Status::failed_precondition)?;
+        let nodes: Vec<_> = state.members().map(|one| (one.name.clone(), one.role)).collect();
+        let ask = async |rule| {
+            let request = dry_run_of_current(state, rule)?;
+            let request = wire::ApplyConfigRequest { only_losses: true, ..request };
+            let names = state.members().map(|one| one.name.to_string()).collect();
+            Ok::<_, Status>(Answers::new(self.ask_machines(caller, names, &request).await))
+        };
+        let (replacing, merging) = tokio::try_join!(ask(ListRule::Replace), ask(ListRule::Merge))?;
+        let compare = move || list_gains::changes(&config, &nodes, &replacing, &merging);
+        let changes = tokio::task::spawn_blocking(compare).await;
+        changes
+            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(Status::failed_precondition)
     }
 
     /// Returns what the level changes. Unless it is a dry run, labels the namespaces: that comes first, so that no pod is
@@ -100,10 +129,9 @@ fn check_raise(
             rollout.id
         )));
     }
-    if request.dry_run {
-        return state.check_support(level).map_err(refusal_status);
-    }
-    if request.confirmed_level.is_some_and(|confirmed| confirmed < u32::from(level)) {
+    if !request.dry_run
+        && request.confirmed_level.is_some_and(|confirmed| confirmed < u32::from(level))
+    {
         state.check_support(level).map_err(refusal_status)?;
         return Err(Status::failed_precondition(format!(
             "feature level {level} has just become available, and was not confirmed; run \

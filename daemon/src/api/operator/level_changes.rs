@@ -94,7 +94,7 @@ pub(super) fn of_level_6(
     all
 }
 
-fn change(id: &str, text: &str, items: &[String]) -> LevelChange {
+pub(super) fn change(id: &str, text: &str, items: &[String]) -> LevelChange {
     let (listed, rest) = items.split_at(MAX_ITEMS.min(items.len()));
     LevelChange {
         id: id.to_owned(),

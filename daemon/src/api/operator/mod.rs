@@ -34,6 +34,7 @@ mod kubernetes_status;
 mod kubernetes_upgrade;
 mod last_lines;
 mod level_changes;
+mod list_gains;
 mod machine;
 mod manifests;
 mod measured;

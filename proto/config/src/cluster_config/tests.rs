@@ -51,7 +51,7 @@ patches:
 }
 
 #[test]
-fn files_are_written_with_their_mode_and_a_patch_replaces_the_list() {
+fn files_are_written_with_their_mode_and_a_patch_adds_to_them() {
     let config = ClusterConfig::parse(&files(&[(
         "a.yaml",
         "machine:
@@ -63,10 +63,10 @@ patches:
     )]))
     .unwrap();
     let of = |name: &str, role| config.settings(&name.parse().unwrap(), role).files;
-    let motd = ManagedFile { content: "hello\n".to_owned(), mode: 0o600 };
-    assert_eq!(of("cp-1", Role::ControlPlane), [("/etc/motd".into(), motd)].into());
+    let motd = ("/etc/motd".into(), ManagedFile { content: "hello\n".to_owned(), mode: 0o600 });
+    assert_eq!(of("cp-1", Role::ControlPlane), [motd.clone()].into());
     let issue = ManagedFile { content: "x".to_owned(), mode: 0o644 };
-    assert_eq!(of("w", Role::Worker), [("/etc/issue".into(), issue)].into());
+    assert_eq!(of("w", Role::Worker), [("/etc/issue".into(), issue), motd].into());
 }
 
 #[test]

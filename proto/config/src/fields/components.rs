@@ -79,6 +79,7 @@ table! {
         .example("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}");
 
     ADMISSION: MappingList = Field::items("cluster.apiServer.admissionControl", MAX_ADMISSION_PLUGINS)
+        .identified_by(&["name"])
         .level(LEVEL)
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Restart(Kubernetes(API_SERVER)))

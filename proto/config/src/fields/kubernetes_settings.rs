@@ -103,6 +103,7 @@ table! {
         .doc("Takes the pods of a dead machine out of their Services within seconds.");
 
     INLINE_MANIFESTS: MappingList = Field::items("cluster.inlineManifests", MAX_MANIFESTS)
+        .identified_by(&["name"])
         .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
@@ -123,6 +124,7 @@ table! {
         .doc("The objects, as for `kubectl apply`.");
 
     MANIFEST_FILES: MappingList = Field::items("cluster.manifestFiles", MAX_MANIFESTS)
+        .identified_by(&["path"])
         .level(FeatureLevel(3))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)

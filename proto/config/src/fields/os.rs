@@ -1,5 +1,5 @@
-//! Fields of the machine itself, which Muster OS applies. Both documents have them: a value of the cluster's
-//! configuration replaces that of `node.yaml`.
+//! Fields of the machine itself, which Muster OS applies. Both documents have them: the cluster's configuration is
+//! laid over `node.yaml`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -68,7 +68,7 @@ table! {
         "Further arguments of the kernel.");
 
     INTERFACES: MappingList = live(
-        Field::items("machine.network.interfaces", MAX_INTERFACES),
+        Field::items("machine.network.interfaces", MAX_INTERFACES).identified_by(&["interface", "deviceSelector", "vip"]),
         "Network interfaces. Those not listed use DHCP.")
         .level(FeatureLevel(3))
         .note("Another system than Muster OS only checks that they exist.")
@@ -123,7 +123,7 @@ table! {
         "Metric.");
 
     VLANS: MappingList = live(
-        Field::items("machine.network.interfaces[].vlans", MAX_HOST_ITEMS), "VLANs on the interface.");
+        Field::items("machine.network.interfaces[].vlans", MAX_HOST_ITEMS).identified_by(&["vlanId"]), "VLANs on the interface.");
 
     VLAN_ID: u32 = live(
         Field::required("machine.network.interfaces[].vlans[].vlanId", &kinds::VLAN_ID), "VLAN id.");
@@ -208,7 +208,7 @@ table! {
         "Proxy for image pulls: `http_proxy`, `https_proxy` and `no_proxy`.");
 
     MODULES: MappingList = at_boot(
-        Field::items("machine.kernel.modules", MAX_HOST_ITEMS), "Kernel modules to load.");
+        Field::items("machine.kernel.modules", MAX_HOST_ITEMS).identified_by(&["name"]), "Kernel modules to load.");
 
     MODULE_NAME: String = at_boot(
         Field::required("machine.kernel.modules[].name", &kinds::MODULE), "Name of the module.");
@@ -223,7 +223,7 @@ table! {
         .set();
 
     DISKS: MappingList = at_boot(
-        Field::items("machine.disks", MAX_HOST_ITEMS), "Further disks to partition and mount.")
+        Field::items("machine.disks", MAX_HOST_ITEMS).identified_by(&["device"]), "Further disks to partition and mount.")
         .note("Only an empty disk is partitioned. Nothing is ever deleted or shrunk.");
 
     DISK_DEVICE: PathBuf = at_boot(
@@ -236,7 +236,8 @@ table! {
         .level(FeatureLevel(6));
 
     PARTITIONS: MappingList = at_boot(
-        Field::items("machine.disks[].partitions", MAX_HOST_ITEMS).not_empty("needs a partition with a mountpoint or a name"),
+        Field::items("machine.disks[].partitions", MAX_HOST_ITEMS).identified_by(&["mountpoint", "name"])
+            .not_empty("needs a partition with a mountpoint or a name"),
         "Its partitions, in their order on the disk.");
 
     MOUNTPOINT: Option<PathBuf> = at_boot(

@@ -19,7 +19,7 @@ table! {
     PATCHES: MappingList = Field::items("patches", MAX_PATCHES)
         .patchable(NO_PATCH_IN_PATCH)
         .disturbs(ChangeImpact::Nothing)
-        .doc("Changes for some nodes only, in this order (JSON merge patch: null removes a field).");
+        .doc("Changes for some nodes only, in this order (null removes a field).");
 
     MATCH_NAME: Vec<Pattern> =
         Field::list("patches[].match.name", &kind::NAME_PATTERN, MAX_PATCHES, "every name")
@@ -39,7 +39,7 @@ table! {
         .patchable(NO_PATCH_IN_PATCH)
         .disturbs(ChangeImpact::Nothing)
         .doc("New values of fields.")
-        .note("A JSON merge patch (RFC 7396). A change disturbs what the patched fields disturb.");
+        .note("Mappings merge, and so do lists of items with an identity. Null removes a field. A change disturbs what the patched fields disturb.");
 }
 
 /// Selection by label, which only the configuration of the cluster has.

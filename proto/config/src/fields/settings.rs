@@ -30,9 +30,10 @@ table! {
         .example("{vm.max_map_count: 262144}");
 
     FILES: MappingList = Field::items("machine.files", MAX_FILES)
+        .identified_by(&["path"])
         .patchable(Always)
         .disturbs(ChangeImpact::Live)
-        .doc("Files that the node writes. A patch replaces the whole list.")
+        .doc("Files that the node writes.")
         .note("A file that is removed here is deleted, or gets the content that it had before.")
         .example("[{path: /etc/motd, content: hello}]");
 

@@ -27,6 +27,7 @@ table! {
         .doc("Also serves the metrics of etcd, kube-scheduler, kube-controller-manager and kube-proxy there, at `/metrics/UNIT`.");
 
     LOG_DESTINATIONS: MappingList = Field::items("machine.logging.destinations", MAX_LOG_DESTINATIONS)
+        .identified_by(&["endpoint"])
         .level(FeatureLevel(5))
         .patchable(Always)
         .disturbs(ChangeImpact::Live)

@@ -29,6 +29,10 @@ pub struct HostConfig {
     pub disks: Option<Vec<DataDisk>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub extensions: Option<Vec<String>>,
+    /// Only in the settings of a cluster whose lists merge: its lists with identities, as they are written and with
+    /// their directives, by their paths.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub merged_lists: Option<BTreeMap<String, serde_json::Value>>,
 }
 
 /// An item of `machine.network.interfaces`.
@@ -171,6 +175,7 @@ impl HostConfig {
             kernel_args: over.kernel_args.or(self.kernel_args),
             disks: over.disks.or(self.disks),
             extensions: over.extensions.or(self.extensions),
+            merged_lists: None,
         }
     }
 
@@ -188,6 +193,7 @@ impl HostConfig {
             kernel_args,
             disks,
             extensions,
+            merged_lists: _,
         } = self.clone();
         Self {
             env: env.filter(|all| !all.is_empty()),

@@ -12,7 +12,7 @@ use super::convert::{HOSTNAME, Machine};
 use super::foreign;
 use crate::cli::config::talos::documents::role_of;
 use crate::cli::config::talos::layer::{Layer, LayerError, apply_layers};
-use crate::cli::config_files::{ConfigInputError, check_amount, list, skipping};
+use crate::cli::config_files::{ConfigInputError, check_amount, list, reject_blanks, skipping};
 use crate::cli::failure::CommandFailure;
 use crate::output::print_notices;
 
@@ -88,6 +88,7 @@ pub(super) fn read(arguments: &[PathBuf]) -> Result<Vec<File>, CommandFailure> {
             } else if is_directory && layer.is_empty() {
                 skipped.push(skipping(&path, "it is empty"));
             } else {
+                reject_blanks(layer.documents())?;
                 files.push(File::new(layer.not_empty()?, argument, is_directory));
             }
         }

@@ -76,6 +76,8 @@ impl Import {
             control_plane: Layer::of_arguments(&self.config_patch_control_plane)?,
             worker: Layer::of_arguments(&self.config_patch_worker)?,
         };
+        let layers = [&patches.all, &patches.control_plane, &patches.worker].into_iter().flatten();
+        crate::cli::config_files::reject_blanks(layers.flat_map(Layer::documents))?;
         let files = layout::read(&self.files)?;
         let machines = layout::machines(&files, &patches, clock::now()).map_err(ImportError)?;
         let mut birth = render::agreed(&machines, |machine| &machine.birth).map_err(ImportError)?;

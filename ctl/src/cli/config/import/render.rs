@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use muster_config::{ClusterConfig, ConfigDocument, ConfigError};
+use muster_config::{ClusterConfig, ConfigDocument, ConfigError, ListRule, difference};
 use muster_os::stored::hardware_name;
 use serde_json::{Value, json};
 use tonic::codegen::http::Uri;
 use zeroize::Zeroizing;
 
 use super::convert::{CERT_SANS, HOSTNAME, Machine, SCHEDULING};
-use crate::cli::config::talos::merge::{difference, yaml};
+use crate::cli::config::talos::merge::yaml;
 use crate::cli::config::talos::settings::{Fields, nest};
 use crate::cli::init::{GeneratedFiles, NODE_FILE};
 
@@ -78,7 +78,8 @@ fn patches(machines: &[Machine], fields: impl Fn(&Machine) -> &Fields) -> Vec<Va
         let mut own = document(machine);
         // Null in its place would remove what the documents have for all nodes.
         own["machine"]["network"] = own["machine"].get("network").cloned().unwrap_or(json!({}));
-        let patch = difference(&of_role.map_or(json!({}), |one| document(one)), &own)?;
+        let of_role = of_role.map_or(json!({}), |one| document(one));
+        let patch = difference(&of_role, &own, ListRule::Merge)?;
         Some(json!({"match": selector(machine), "patch": patch}))
     };
     roles.iter().chain(&named).filter_map(patch).collect()

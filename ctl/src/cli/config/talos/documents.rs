@@ -3,12 +3,12 @@
 //! Each conversion takes fields out of a document. What is left is reported.
 
 use data_encoding::BASE64;
-use muster_config::{SourceNode, SourceValue};
+use muster_config::{DIRECTIVE, SourceNode, SourceValue};
 use muster_types::Role;
 use serde_json::{Value, json};
 
 use super::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
-use super::merge::{DIRECTIVE, is_deletion};
+use super::merge::is_deletion;
 
 /// Fields that only have another path: kind, field, and path in `v1alpha1`.
 const MOVED: [(&str, &str, &str); 30] = [

@@ -49,6 +49,10 @@ impl Finding {
     }
 
     /// Returns true if what the field asks for does not happen.
+    pub(crate) fn is_at(&self, place: &SourcePlace) -> bool {
+        *self.file == *place.file && self.line == place.line && self.path == place.path
+    }
+
     pub(crate) fn is_loss(&self) -> bool {
         self.result == NOT_CONVERTED
     }

@@ -1,11 +1,7 @@
 //! How the document of a node and the settings of all nodes act on each other.
 
-use muster_config::shared_document;
-use muster_types::ConfigFiles;
-use muster_types::text::short_list;
+use muster_config::{DIRECTIVE, item_identity};
 use serde_json::Value;
-
-use super::merge::{difference, identity_keys};
 
 /// Returns the inherited settings without the keys and items that the node's patch has removed.
 pub(crate) fn still_inherited(inherited: &Value, effective: &Value, key: &str) -> Value {
@@ -16,9 +12,7 @@ pub(crate) fn still_inherited(inherited: &Value, effective: &Value, key: &str) -
             };
             Value::Object(all.iter().filter_map(entry).collect())
         }
-        (Value::Array(all), Value::Array(own))
-            if own.is_empty() || !identity_keys(key).is_empty() =>
-        {
+        (Value::Array(all), Value::Array(own)) if own.is_empty() || have_identities(all, key) => {
             all.iter().filter(|item| has_item(own, item, key)).cloned().collect()
         }
         _ => inherited.clone(),
@@ -36,18 +30,23 @@ pub(crate) fn overlay(base: &Value, document: &Value, key: &str) -> Value {
             );
             Value::Object(all)
         }
-        (Value::Array(old), Value::Array(new)) if !identity_keys(key).is_empty() => {
+        (Value::Array(old), Value::Array(new))
+            if have_identities(old, key)
+                && !new.contains(&serde_json::json!({DIRECTIVE: "replace"})) =>
+        {
             old.iter().filter(|item| !has_item(new, item, key)).chain(new).cloned().collect()
         }
         _ => document.clone(),
     }
 }
 
+fn have_identities(items: &[Value], list: &str) -> bool {
+    items.iter().any(|item| item_identity(list, item).is_some())
+}
+
 fn has_item(items: &[Value], item: &Value, list: &str) -> bool {
-    let agrees = |other: &Value, key: &str| !item[key].is_null() && item[key] == other[key];
-    items
-        .iter()
-        .any(|other| other == item || identity_keys(list).iter().any(|key| agrees(other, key)))
+    let name = item_identity(list, item);
+    items.iter().any(|other| other == item || name.is_some() && item_identity(list, other) == name)
 }
 
 /// Returns a line for each list below `path` that has items which the document lacks. Contents may be secrets, so a
@@ -62,8 +61,8 @@ pub(crate) fn kept_items(stored: &Value, document: &Value, path: &str) -> Vec<St
             let list = path.rsplit('.').next().unwrap_or_default();
             let given = document.as_array().map_or(&[][..], Vec::as_slice);
             let name = |item: &Value| {
-                let name = identity_keys(list).iter().find_map(|key| item[*key].as_str());
-                item.as_str().or(name).unwrap_or("an item").to_owned()
+                item_identity(list, item)
+                    .unwrap_or_else(|| item.as_str().unwrap_or("an item").to_owned())
             };
             let kept: Vec<_> =
                 items.iter().filter(|item| !has_item(given, item, list)).map(name).collect();
@@ -76,59 +75,11 @@ pub(crate) fn kept_items(stored: &Value, document: &Value, path: &str) -> Vec<St
     }
 }
 
-/// Returns a line for each changed setting of all nodes that patches override.
-pub(crate) fn overridden(before: &ConfigFiles, after: &ConfigFiles) -> Vec<String> {
-    let (before, after) = (shared_document(before), shared_document(after));
-    let Some(change) = difference(&before, &after) else { return Vec::new() };
-    let mut nodes = std::collections::BTreeMap::<_, Vec<_>>::new();
-    for item in after["patches"].as_array().into_iter().flatten() {
-        let selector = &item["match"];
-        let name = selector["name"]
-            .as_str()
-            .map_or_else(|| format!("the nodes of {selector}"), str::to_owned);
-        for path in common_paths(&change, &item["patch"], "") {
-            nodes.entry(path).or_default().push(name.clone());
-        }
-    }
-    let line = |(path, names): (String, Vec<String>)| {
-        format!("the change of {path} does not reach {}: a patch overrides it", short_list(&names))
-    };
-    nodes.into_iter().map(line).collect()
-}
-
-/// Returns the paths that two merge patches both set.
-fn common_paths(one: &Value, other: &Value, path: &str) -> Vec<String> {
-    let (Value::Object(one), Value::Object(other)) = (one, other) else {
-        return if path.is_empty() { Vec::new() } else { vec![path[1..].to_owned()] };
-    };
-    let below = |(key, value): (&String, &Value)| {
-        Some(common_paths(value, other.get(key)?, &format!("{path}.{key}")))
-    };
-    one.iter().filter_map(below).flatten().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn a_shared_change_names_the_nodes_that_it_does_not_reach() {
-        let files = |path: &str| -> ConfigFiles {
-            let text = format!(
-                "machine: {{sysctls: {{vm.a: 1}}, files: [{{path: {path}, content: a}}]}}\npatches:\n\
-                 - {{match: {{name: a}}, patch: {{machine: {{files: []}}}}}}\n\
-                 - {{match: {{name: b}}, patch: {{machine: {{sysctls: {{vm.a: 2}}}}}}}}\n"
-            );
-            [("a.yaml".to_owned(), text)].into()
-        };
-        assert_eq!(
-            overridden(&files("/a"), &files("/b")),
-            ["the change of machine.files does not reach a: a patch overrides it"]
-        );
-        assert!(overridden(&files("/a"), &files("/a")).is_empty());
-    }
 
     #[test]
     fn kept_items_are_named_without_their_contents() {

@@ -6,7 +6,7 @@ use muster_config::{SourceNode, SourceValue};
 
 use super::documents::{as_patches, kind_of, name_of};
 use super::finding::{Finding, NOT_CONVERTED};
-use super::merge::{apply_operation, is_deletion, merge};
+use super::merge::{apply_operation, is_deletion, merge, remove_directives};
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::files::{self, FileError};
 
@@ -115,6 +115,16 @@ impl Layer {
 
 /// Applies the layers to a document `v1alpha1`, in their order.
 pub(crate) fn apply_layers(
+    target: &mut SourceNode,
+    layers: &[&Layer],
+    findings: &mut Vec<Finding>,
+) {
+    apply_keeping_directives(target, layers, findings);
+    remove_directives(target);
+}
+
+/// Like [`apply_layers`], for a document that Muster lays over others.
+pub(crate) fn apply_keeping_directives(
     target: &mut SourceNode,
     layers: &[&Layer],
     findings: &mut Vec<Finding>,

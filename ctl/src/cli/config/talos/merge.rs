@@ -1,45 +1,51 @@
-//! The two kinds of patches of Talos, and the difference of two documents.
+//! The two kinds of patches of Talos.
 //!
 //! The rules of a strategic merge patch are those of `pkg/machinery/config/merge` in Talos 1.14. In addition, null
-//! removes a value, and an item that a list has already is not appended again.
+//! removes a value, and an item that a list has already is not appended again. Items merge by the identities of
+//! Muster's table of fields, and `$patch: replace` replaces an item or a list.
 
-use std::collections::BTreeSet;
-
-use muster_config::{SourceNode, SourcePlace, SourceValue};
-use serde_json::{Map, Value, json};
+use muster_config::{DIRECTIVE, SourceNode, SourcePlace, SourceValue, item_identity};
+use serde_json::{Value, json};
 
 use super::finding::{Finding, NOT_CONVERTED};
 
-/// Key of the directive `$patch: delete`.
-pub(crate) const DIRECTIVE: &str = "$patch";
-
 /// Lists that a patch replaces.
 const REPLACED: [&str; 2] = ["podSubnets", "serviceSubnets"];
-
-/// Lists, and the keys by which an item of a patch changes an existing one. Talos has the first two; in the others
-/// Muster allows no duplicates.
-const IDENTITIES: [(&str, &[&str]); 9] = [
-    ("interfaces", &["interface", "deviceSelector"]),
-    ("vlans", &["vlanId"]),
-    ("files", &["path"]),
-    ("manifestFiles", &["path"]),
-    ("inlineManifests", &["name"]),
-    ("modules", &["name"]),
-    ("disks", &["device"]),
-    ("partitions", &["mountpoint", "name"]),
-    ("admissionControl", &["name"]),
-];
-
-/// Returns the keys that identify an item of the list with this key.
-pub(super) fn identity_keys(list: &str) -> &'static [&'static str] {
-    IDENTITIES.iter().find(|(name, _)| *name == list).map_or(&[], |(_, keys)| keys)
-}
 
 pub(crate) fn is_deletion(node: &SourceNode) -> bool {
     node.at(DIRECTIVE).and_then(SourceNode::text) == Some("delete")
 }
 
-/// Applies a strategic merge patch. Reports each deletion that finds nothing.
+fn is_replacement(node: &SourceNode) -> bool {
+    node.at(DIRECTIVE).and_then(SourceNode::text) == Some("replace")
+}
+
+/// Returns true for the item that makes its list replace the one before.
+fn replaces_list(item: &SourceNode) -> bool {
+    is_replacement(item) && item.pairs().len() == 1
+}
+
+/// Removes the directives that [`merge`] has left for the layers beneath the document. Returns their places.
+pub(crate) fn remove_directives(node: &mut SourceNode) -> Vec<SourcePlace> {
+    match &mut node.value {
+        SourceValue::List(items) => {
+            let removed = items.extract_if(.., |item| is_deletion(item) || replaces_list(item));
+            let mut places: Vec<_> = removed.map(|item| item.place).collect();
+            for item in items {
+                item.take(DIRECTIVE);
+                places.extend(remove_directives(item));
+            }
+            places
+        }
+        SourceValue::Map(pairs) => {
+            pairs.iter_mut().flat_map(|(_, child)| remove_directives(child)).collect()
+        }
+        SourceValue::Blank | SourceValue::Scalar(_) => Vec::new(),
+    }
+}
+
+/// Applies a strategic merge patch. Reports each deletion that finds nothing. Such a deletion stays in the list, as
+/// `$patch: replace` does.
 pub(crate) fn merge(target: &mut SourceNode, patch: SourceNode, findings: &mut Vec<Finding>) {
     merge_at(target, patch, "", findings);
 }
@@ -54,7 +60,7 @@ fn merge_at(target: &mut SourceNode, patch: SourceNode, key: &str, findings: &mu
             }
         }
         (SourceValue::List(items), SourceValue::List(changes)) => {
-            if REPLACED.contains(&key) && !changes.is_empty() {
+            if REPLACED.contains(&key) && !changes.is_empty() || changes.iter().any(replaces_list) {
                 items.clear();
             }
             for change in changes {
@@ -107,12 +113,19 @@ fn merge_item(
         items.retain(|item| keys().next().is_none() || !keys().all(|key| agree(item, key)));
         if items.len() == before {
             findings.push(nothing_to_delete(&change.place));
+            if item_identity(list, &change.json()).is_some() {
+                items.push(change);
+            }
         }
         return;
     }
-    let same = items.iter().position(|item| identity_keys(list).iter().any(|key| agree(item, key)));
     let value = change.json();
+    let name = item_identity(list, &value);
+    let same = items.iter().position(|item| {
+        name.is_some() && !is_deletion(item) && item_identity(list, &item.json()) == name
+    });
     match same {
+        Some(at) if is_replacement(&change) => items[at] = change,
         Some(at) => merge_at(&mut items[at], change, "", findings),
         None if items.iter().any(|item| item.json() == value) => {}
         None => items.push(change),
@@ -192,27 +205,6 @@ fn with_places(value: &Value, old: Option<&SourceNode>, place: &SourcePlace) -> 
         scalar => SourceValue::Scalar(scalar.clone()),
     };
     SourceNode { place: place.clone(), value }
-}
-
-/// Returns the JSON merge patch (RFC 7396) from one document to another; `None` if they mean the same. An empty
-/// mapping means the same as none.
-pub(crate) fn difference(before: &Value, after: &Value) -> Option<Value> {
-    let none = Map::new();
-    let (old, new) = match (before, after) {
-        (Value::Object(old), Value::Object(new)) => (old, new),
-        (Value::Null, Value::Object(new)) => (&none, new),
-        (Value::Object(old), Value::Null) if old.is_empty() => return None,
-        _ => return (before != after).then(|| after.clone()),
-    };
-    let change = |key: &String| Some((key.clone(), difference(&before[key], &after[key])?));
-    let changes: Map<_, _> = old
-        .keys()
-        .chain(new.keys())
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .filter_map(change)
-        .collect();
-    (!changes.is_empty()).then_some(Value::Object(changes))
 }
 
 pub(crate) fn yaml(document: &Value) -> String {

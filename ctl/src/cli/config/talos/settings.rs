@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_config::{
-    CLUSTER_CONFIG, ClusterConfig, MAX_BYTES, NODE_FILE, SourceNode, SourceValue, managed_elsewhere,
+    CLUSTER_CONFIG, ClusterConfig, DIRECTIVE, MAX_BYTES, NODE_FILE, SourceNode, SourceValue,
+    managed_elsewhere,
 };
 use serde_json::{Value, json};
 
@@ -258,6 +259,9 @@ fn child_path(above: &str, key: &str) -> String {
 fn retain_known(node: &mut SourceNode, path: &str, findings: &mut Vec<Finding>) {
     match &mut node.value {
         SourceValue::Map(pairs) if has_fields_below(path) => pairs.retain_mut(|(key, child)| {
+            if key == DIRECTIVE && path.ends_with("[]") {
+                return true;
+            }
             let path = child_path(path, key);
             if key.contains(['.', '[']) || !is_field(&path) && !has_fields_below(&path) {
                 explain(child, &path, findings);

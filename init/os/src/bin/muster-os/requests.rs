@@ -100,7 +100,9 @@ pub(crate) fn carry_out(
             let mut definition = MachineDefinition::new(node_file);
             // No disk keeps it out of reach, and without them a worker would start its pods on the system disk.
             let before = MachineDefinition::stored().ok().filter(|_| is_member());
-            definition.cluster.disks = before.and_then(|before| before.cluster.disks);
+            if let Some(before) = before {
+                definition.cluster = before.cluster.only_disks();
+            }
             let outcome = check_apply(&progress, &definition)?;
             request.take_down(ActionEffect::Stops)?;
             // After a failure it starts what it has.
