@@ -6,6 +6,7 @@ mod config;
 mod dashboard;
 mod import;
 mod limits;
+mod lists;
 mod local;
 mod log_destinations;
 mod monitoring;

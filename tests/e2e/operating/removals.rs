@@ -84,6 +84,8 @@ fn settings_and_snapshots_stay(cluster: &LabCluster) -> Result<()> {
     for (line, code, lost) in [
         ("m config patch -p 'cluster: {etcd: {snapshots: {keep: 8}}}'", 2, "the last 8 snapshots"),
         ("m config apply -f empty.yaml --yes", 1, "empty.yaml is empty"),
+        ("echo 'cluster: {network: {mtu: }}' | m config apply --yes -f -", 78, "mtu: has no value"),
+        ("echo 'machine: {env: }' | m apply-config -n cp-1 --yes -f -", 78, "env: has no value"),
         ("m config validate -f empty.yaml", 1, "empty.yaml is empty"),
         ("m config patch --yes -p 'machine: {nodeLabels: {rack: }}'", 78, "rack: has no value"),
         ("m patch mc --yes -p 'machine: {nodeLabels: {rack: }}'", 78, "rack: has no value"),
@@ -153,15 +155,25 @@ fn the_lists_of_the_node_file_stay(cluster: &mut LabCluster) -> Result<()> {
         let shown = cluster.run("get mc -n worker-1 -o json")?.json()?;
         Ok(shown["nodes"][0]["spec"]["machine"].clone())
     };
-    let disks = json!({"machine": {"disks": [disk("new")]}});
     let lost = "removes machine.disks[/dev/old] of node.yaml on worker-1";
-    is_refused(cluster, &format!("m config patch -p '{disks}'"), 2, lost)?;
-    is_refused(cluster, &format!("echo '{disks}' | m apply-config -n worker-1 -f -"), 2, lost)?;
-    is_refused(cluster, &format!("m patch mc --yes -p '{disks}'"), 78, "--node all")?;
-    shell(cluster, &format!("m patch mc -n worker-1 -p '{disks}'"))?.success()?;
-    shell(cluster, "m patch mc -p 'machine: {time: {servers: [10.0.0.2]}}'")?.success()?;
+    let replacing = json!({"machine": {"disks": [{"$patch": "replace"}, disk("new")]}});
+    let deleting = json!({"machine": {"disks": [{"device": "/dev/old", "$patch": "delete"}]}});
+    for disks in [&replacing, &deleting] {
+        is_refused(cluster, &format!("m config patch -p '{disks}'"), 2, lost)?;
+        is_refused(cluster, &format!("m patch mc -n worker-1 -p '{disks}'"), 2, lost)?;
+        is_refused(cluster, &format!("echo '{disks}' | m apply-config -n worker-1 -f -"), 2, lost)?;
+    }
+    let servers = "machine: {time: {servers: [10.0.0.2]}}";
+    is_refused(
+        cluster,
+        &format!("m config patch -p '{servers}'"),
+        2,
+        "servers[10.0.0.1] of node.yaml",
+    )?;
+    let disks = json!({"machine": {"disks": [disk("new")]}});
+    shell(cluster, &format!("m patch mc -p '{disks}' && m patch mc -p '{servers}'"))?.success()?;
     let found = machine(cluster)?;
-    ensure!(found["disks"] == json!([disk("old"), disk("new")]), "{found}");
+    ensure!(found["disks"] == json!([disk("new")]), "{found}");
     ensure!(found["time"]["servers"] == json!(["10.0.0.1", "10.0.0.2"]), "{found}");
 
     shell(cluster, "m config patch --no-preview -p 'machine: {sysctls: {net.ipv4.nosuch: 1}}'")?
@@ -175,10 +187,12 @@ fn the_lists_of_the_node_file_stay(cluster: &mut LabCluster) -> Result<()> {
     shell(cluster, "m config patch -p 'machine: {nodeLabels: {despite: nosuch}}'")?.success()?;
 
     cluster.stop("worker-1")?;
-    let link = "m patch mc --yes -n worker-1 -p 'machine: {network: {interfaces: [{interface: eth9, dhcp: true}]}}'";
-    is_refused(cluster, link, 1, "worker-1 is down")?;
-    let modules = "m patch mc -n worker-1 -p 'machine: {kernel: {modules: [{name: nbd}]}}'";
-    is_refused(cluster, modules, 2, "any machine.kernel.modules of node.yaml on worker-1")
+    let modules = |items: &str| {
+        format!("m patch mc -n worker-1 -p 'machine: {{kernel: {{modules: [{items}]}}}}'")
+    };
+    let unknown = "any machine.kernel.modules of node.yaml on worker-1";
+    is_refused(cluster, &modules("{$patch: replace}, {name: nbd}"), 2, unknown)?;
+    shell(cluster, &modules("{name: nbd}"))?.success().map(drop)
 }
 
 #[test]
