@@ -3,3 +3,4 @@
 pub(crate) mod deferred;
 pub mod events;
 pub mod file;
+pub(crate) mod stop_notice;

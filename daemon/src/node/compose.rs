@@ -26,6 +26,7 @@ use tracing::{error, info};
 use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, rejection_queue};
 use crate::api::local::NodeCalls;
 use crate::api::node::NodeService;
+use crate::audit::stop_notice;
 use crate::disruption::participant::Participant;
 use crate::health::node_status;
 use crate::kubernetes::shutdown;
@@ -93,9 +94,16 @@ impl Daemon {
                 group.hand_over_before_stop().await;
             }
         }
+        let node = &self.participant.node;
+        let stop_reason = outcome.as_ref().err().and_then(FatalError::stop_reason);
+        let stop_reason = stop_reason.filter(|_| stop_notice::is_understood(node));
         self.stop.cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.drain()).await.is_err() {
             error!("tasks did not stop in time");
+        }
+        // Only now, so that the node serves nothing meanwhile, and no record of its start can follow.
+        if let Some(reason) = stop_reason {
+            Box::pin(stop_notice::send(node, &reason)).await;
         }
         self.stop_endpoint.cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.endpoint_tasks.drain()).await.is_err() {

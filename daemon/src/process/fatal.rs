@@ -20,6 +20,9 @@ pub enum FatalError {
     Config { path: PathBuf, source: ConfigError },
     #[error("{0}")]
     Machine(String),
+    /// This node must not take part. `reason` is for the cluster, and `message` adds the steps on this machine.
+    #[error("{message}")]
+    Unfit { reason: &'static str, message: String },
     #[error("state directory {}: {problem}", path.display())]
     StateDir { path: PathBuf, problem: String },
     /// Like `StateDir`, for a fault that may pass: it is locked, or its disk is full, read-only or not mounted.
@@ -69,6 +72,7 @@ impl FatalError {
             Self::ReadConfig { .. }
             | Self::Config { .. }
             | Self::Machine(_)
+            | Self::Unfit { .. }
             | Self::Removed(_)
             | Self::StateDir { .. }
             | Self::StateUnavailable { .. }
@@ -91,6 +95,19 @@ impl FatalError {
         }
     }
 
+    /// Returns the reason that the cluster shows for this node; `None` if it is no member any more. The advice is left
+    /// out, because an operator must read all of it on the machine before acting.
+    pub fn stop_reason(&self) -> Option<String> {
+        let message = match self {
+            Self::Removed(_) => return None,
+            Self::Unfit { reason, .. } => (*reason).to_owned(),
+            Self::Store(why) => format!("its Raft store has failed: {why}"),
+            other => chain(other),
+        };
+        let cause = message.split(REINITIALISE).next()?.lines().next()?;
+        Some(cause.trim_end_matches([';', ' ']).to_owned())
+    }
+
     /// Exit code as in sysexits.h. 78 (`EX_CONFIG`): configuration or machine must be fixed first, a
     /// restart cannot help. 75 (`EX_TEMPFAIL`): a later start may succeed. 74 (`EX_IOERR`): store
     /// failed. 70 (`EX_SOFTWARE`): task exited. 71 (`EX_OSERR`): other.
@@ -104,6 +121,7 @@ impl FatalError {
             Self::ReadConfig { .. }
             | Self::Config { .. }
             | Self::Machine(_)
+            | Self::Unfit { .. }
             | Self::Removed(_)
             | Self::StateDir { .. } => 78,
         })
@@ -136,6 +154,14 @@ mod tests {
     use rustix::io::Errno;
 
     use super::*;
+
+    #[test]
+    fn the_cluster_gets_the_cause_of_a_stop_without_the_advice() {
+        let damaged = FatalError::Store(format!("raft/mark is corrupted; {REINITIALISE}"));
+        let expected = "its Raft store has failed: raft/mark is corrupted";
+        assert_eq!(damaged.stop_reason().as_deref(), Some(expected));
+        assert_eq!(FatalError::Removed(PathBuf::new()).stop_reason(), None);
+    }
 
     /// systemd starts a node again after every code but 78. A node whose configuration was on a disk
     /// that was mounted late stayed off.

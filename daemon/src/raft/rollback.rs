@@ -209,8 +209,8 @@ impl RaftGroup {
         let mixed = if *self.may_run_etcd.borrow() { ETCD_MAY_BE_MIXED } else { "" };
         format!(
             "{found}; the disks of a majority were restored to an earlier state, or have lost writes; this \
-             node has the newer data: copy its state directory, then run `musterctl node remove {}` and let \
-             it join again{mixed}",
+             node has the newer data: copy its state directory first; only to give those data up, run \
+             `musterctl node remove {}` and let it join again{mixed}",
             self.state().name_or_id(&self.me)
         )
     }

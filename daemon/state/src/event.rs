@@ -16,6 +16,10 @@ pub enum ObservedEvent {
     NodeStarted {
         version: VersionText,
     },
+    /// Its `musterd` stops by itself.
+    NodeStopped {
+        reason: String,
+    },
     UnitStarted {
         unit: String,
     },
@@ -46,6 +50,9 @@ pub enum ObservedEvent {
 }
 
 impl ObservedEvent {
+    /// Length of the reason why a node has stopped itself, in bytes. Every member may leave one in the state.
+    pub const MAX_STOP_REASON: usize = 300;
+
     /// Returns true if a member may report it about itself. The others are the leader's.
     pub const fn is_self_reported(&self) -> bool {
         !matches!(
@@ -66,6 +73,7 @@ impl ObservedEvent {
             Self::NodeUp => ("node-up", "", ""),
             Self::LeaderElected => ("leader-elected", "", ""),
             Self::NodeStarted { version } => ("node-started", version.as_str(), ""),
+            Self::NodeStopped { reason } => ("node-stopped", reason, ""),
             Self::UnitStarted { unit } => ("unit-started", unit, ""),
             Self::UnitExited { unit, reason } => ("unit-exited", unit, reason),
             Self::ConfigDrift { path } => ("config-drift", path, ""),

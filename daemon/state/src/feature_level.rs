@@ -89,6 +89,9 @@ const GITOPS: FeatureLevel = FeatureLevel(6);
 /// Gates of rollouts on objects of Kubernetes.
 const GATES: FeatureLevel = FeatureLevel(6);
 
+/// The level from which a node that stops itself leaves its reason with the cluster.
+pub const STOP_REASONS: FeatureLevel = FeatureLevel(7);
+
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
@@ -99,6 +102,7 @@ impl ObservedEvent {
         match self {
             Self::Maintenance { .. } | Self::Healing { .. } => FeatureLevel(6),
             Self::PodsWithdrawn { .. } | Self::PodsRestored { .. } => FAST_FAILOVER,
+            Self::NodeStopped { .. } => STOP_REASONS,
             _ => EVENTS,
         }
     }
@@ -231,7 +235,7 @@ impl ClusterState {
         if self.feature_level.is_none() && !silent.is_empty() {
             let message = format!(
                 "this needs feature level {needed} and the cluster uses {level} until every founder has run; start {}, \
-                 or use `musterctl node remove`",
+                 and see `musterctl status` if it stays down",
                 silent.join(", ")
             );
             return Err(CommandRefusal::new(RefusalKind::NotEnabled, message));

@@ -125,6 +125,11 @@ fn check(name: &str, writes_after: usize) {
         cluster.kill("cp-3")?;
         restore_majority(&mut cluster, writes_after)?;
         stops(&mut cluster)?;
+        // The reason is replicated, so it outlasts a restart of the others.
+        ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.kill(name))?;
+        ["cp-1", "cp-2"].into_iter().try_for_each(|name| cluster.start(name))?;
+        until_it_writes(&cluster, "cp-1", "after their restart")?;
+        the_cluster_knows_why(&cluster)?;
         // It forgot the reason, and served until it met the others again.
         let log = stops(&mut cluster)?;
         ensure!(!log.contains(STARTED), "it has started: {log}");
@@ -136,6 +141,21 @@ fn check(name: &str, writes_after: usize) {
         until_it_writes(&cluster, "cp-2", "without cp-3")?;
         continues_alone(&mut cluster, &marker)
     });
+}
+
+/// The bug: the node was only unreachable, and `status` advised to remove it, with the only copy of its data.
+fn the_cluster_knows_why(cluster: &LabCluster) -> Result<()> {
+    let status = cluster.ctl_at("cp-1", &["status", "-o", "json"])?.json()?;
+    let reason = status["nodes"][2]["stopReason"].as_str().unwrap_or_default();
+    ensure!(reason.contains("newer data"), "{status}");
+    for line in
+        ["status", "health", "describe cp-3", "logs musterd -n cp-3", "node remove cp-2 --yes"]
+    {
+        let output = cluster.ctl_at("cp-1", &line.split(' ').collect::<Vec<_>>())?;
+        let text = format!("{}{}", output.out, output.err);
+        ensure!(text.contains("newer data") && !text.contains("node remove"), "{line}: {text}");
+    }
+    Ok(())
 }
 
 /// Follows the advice to continue with the newer data. They must have nothing of the restored nodes.

@@ -109,7 +109,8 @@ impl OperatorContext {
     }
 
     fn failure(&self, node: NodeId) -> NodeFailure {
-        NodeFailure { name: self.name(&node), is_this_node: node == self.group.me() }
+        let stop_reason = self.group.state().stop_reason(&node).map(str::to_owned);
+        NodeFailure { name: self.name(&node), is_this_node: node == self.group.me(), stop_reason }
     }
 }
 
@@ -156,6 +157,8 @@ muster_services::for_each_forwarded_call!(forward_calls);
 struct NodeFailure {
     name: String,
     is_this_node: bool,
+    /// The reason why the node has last stopped itself. It explains a silence better than the network does.
+    stop_reason: Option<String>,
 }
 
 impl NodeFailure {
@@ -181,7 +184,7 @@ impl NodeFailure {
             Code::Unavailable | Code::DeadlineExceeded | Code::Unauthenticated
                 if !self.is_this_node =>
             {
-                silent(failed)
+                self.silent(failed)
             }
             _ => failed,
         }
@@ -189,16 +192,20 @@ impl NodeFailure {
 
     fn no_answer(&self, limit: Duration) -> Status {
         let name = &self.name;
-        silent(Status::deadline_exceeded(format!(
+        self.silent(Status::deadline_exceeded(format!(
             "{name} did not answer within {limit:?}; check that it runs and that this node can reach it"
         )))
     }
-}
 
-/// Marks the error of a call whose node did not answer. Another node would not help.
-fn silent(mut status: Status) -> Status {
-    status.metadata_mut().insert(SILENT_NODE_METADATA, MetadataValue::from_static("true"));
-    status
+    /// Marks the error of a call whose node did not answer. Another node would not help.
+    fn silent(&self, mut status: Status) -> Status {
+        if let Some(reason) = &self.stop_reason {
+            status =
+                Status::new(status.code(), format!("{} has stopped itself: {reason}", self.name));
+        }
+        status.metadata_mut().insert(SILENT_NODE_METADATA, MetadataValue::from_static("true"));
+        status
+    }
 }
 
 /// Describes a failed call to a member. A member without a certificate of this cluster is described
@@ -225,7 +232,8 @@ mod tests {
 
     #[test]
     fn an_older_node_is_named_as_the_one_that_lacks_a_call() {
-        let failure = NodeFailure { name: "worker-1".to_owned(), is_this_node: false };
+        let failure =
+            NodeFailure { name: "worker-1".to_owned(), is_this_node: false, stop_reason: None };
         let described = failure.describe(&Status::unimplemented("unknown call"));
         assert_eq!(described.code(), Code::FailedPrecondition);
         assert!(described.message().starts_with("worker-1: its musterd is too old"));
@@ -234,7 +242,7 @@ mod tests {
     #[test]
     fn only_another_node_can_be_silent() {
         let is_silent = |is_this_node, code| {
-            let failure = NodeFailure { name: "cp-1".to_owned(), is_this_node };
+            let failure = NodeFailure { name: "cp-1".to_owned(), is_this_node, stop_reason: None };
             let described = failure.describe(&Status::new(code, "why"));
             assert_eq!(described.message(), "cp-1: why");
             described.metadata().contains_key(SILENT_NODE_METADATA)

@@ -51,6 +51,10 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a promoted node to get the log. Without a majority it must still serve operators, for a recovery.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// What the cluster says about a node whose group went back.
+const NEWER_DATA: &str = "it has newer data than the other control-plane nodes, whose disks were restored or have lost \
+    writes; keep its disk, which may have the only copy";
+
 impl MemberRuntime {
     /// Starts a control-plane member's tasks.
     pub(super) async fn control_plane(
@@ -301,7 +305,7 @@ async fn watch_raft(
         why = group.wait_for_rollback() => {
             rollback = Some(why.clone());
             let advice = StateDir::newer_data_advice(state.path());
-            Some(FatalError::Machine(format!("{why}\n{advice}")))
+            Some(FatalError::Unfit { reason: NEWER_DATA, message: format!("{why}\n{advice}") })
         }
         failed = metrics.wait_until(|metrics| metrics.running_state.is_err()) => {
             let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());

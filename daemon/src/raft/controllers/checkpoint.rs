@@ -70,7 +70,10 @@ pub async fn watch(
         find(&state).map(|index| diverged_message(&state, &me, index))
     };
     if let Some(Some(why)) = stop.run_until_cancelled(diverged).await {
-        fatal_sender.send(FatalError::Machine(why)).await.ok();
+        fatal_sender
+            .send(FatalError::Unfit { reason: ClusterState::DIVERGED, message: why })
+            .await
+            .ok();
     }
     stop.cancelled().await;
 }
@@ -96,8 +99,8 @@ fn diverged_message(state: &ClusterState, me: &NodeId, index: LogIndex) -> Strin
     let remedy = if versions.iter().all(|version| *version == VERSION) {
         format!(
             "the cause is a defect, bad memory, or disks that were restored to an earlier state; this node may \
-             have the newer data: copy its state directory, then run `musterctl node remove {}` and let it \
-             join again",
+             have the newer data: copy its state directory first; only to give those data up, run \
+             `musterctl node remove {}` and let it join again",
             state.name_or_id(me)
         )
     } else {

@@ -1,7 +1,7 @@
 //! The events of the cluster: observations about nodes, and the changes of the audit log that were made.
 //! The log index of an event is its cursor, so every replica has the same order.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use muster_types::text::sanitize_within;
@@ -26,9 +26,16 @@ pub(super) struct Observations {
     nonces: VecDeque<u64>,
     /// The members that are down by their last event. So a new leader repeats none.
     down: BTreeSet<NodeId>,
+    /// The reason of each member that has stopped itself, and has not started since.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    stopped: BTreeMap<NodeId, String>,
 }
 
 impl ClusterState {
+    /// The reason for the stop of a node that a checkpoint has contradicted.
+    pub const DIVERGED: &str =
+        "its state differs from that of the other control-plane nodes, and may be the newer one";
+
     /// The kept events with a higher log index, oldest first.
     pub fn events_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
         let mut events = self.audit_after(index);
@@ -48,6 +55,28 @@ impl ClusterState {
         self.audit.observations.down.contains(node)
     }
 
+    /// Returns the reason why a member that does not answer has stopped itself, if the cluster knows one.
+    pub fn stop_reason(&self, node: &NodeId) -> Option<&str> {
+        let recorded = self.audit.observations.stopped.get(node).map(String::as_str);
+        recorded
+            .or_else(|| self.diverged().any(|(other, _)| other == node).then_some(Self::DIVERGED))
+    }
+
+    /// Returns the next step for a member that does not answer. Its disk may have the only good data, so the advice
+    /// begins with its log, and has no removal if it has stopped itself.
+    pub fn advice_for_silent(&self, node: &NodeId) -> String {
+        let name = self.name_or_id(node);
+        match self.stop_reason(node) {
+            Some(reason) => format!(
+                "{name} has stopped itself: {reason}; the log of its musterd has the next step"
+            ),
+            None => format!(
+                "start {name} again, and read the log of its musterd if it stops; only if its machine is gone for \
+                 good, run `musterctl node remove {name}`"
+            ),
+        }
+    }
+
     pub(crate) fn record_event(
         &mut self,
         at: ApplyContext,
@@ -56,6 +85,7 @@ impl ClusterState {
         let RecordEvent { node, event, nonce } = record;
         let log = &mut self.audit.observations;
         log.down.retain(|node| self.members.get(node).is_some());
+        log.stopped.retain(|node, _| self.members.get(node).is_some());
         let is_new = match event {
             _ if self.members.get(node).is_none() || log.nonces.contains(nonce) => false,
             ObservedEvent::NodeDown => log.down.insert(*node),
@@ -64,6 +94,13 @@ impl ClusterState {
         };
         if !is_new {
             return CommandOutcome::Unchanged;
+        }
+        match event {
+            ObservedEvent::NodeStopped { reason } => {
+                log.stopped.insert(*node, sanitize_within(reason, ObservedEvent::MAX_STOP_REASON));
+            }
+            ObservedEvent::NodeStarted { .. } => drop(log.stopped.remove(node)),
+            _ => {}
         }
         log.nonces.push_front(*nonce);
         log.nonces.truncate(MAX_NONCES);

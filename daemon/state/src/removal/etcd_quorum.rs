@@ -3,7 +3,7 @@
 
 use muster_types::{NodeId, NodeName};
 
-use super::refusal::{OR_REMOVE, at_risk, no_majority};
+use super::refusal::{at_risk, no_majority};
 use crate::quorum::Voters;
 use crate::{ClusterState, CommandRefusal};
 
@@ -47,8 +47,7 @@ impl EtcdQuorum {
             Self::Holds => None,
             Self::Stops { remaining, silent, works } => {
                 // Without a majority, the removal of a silent member first is refused as well.
-                let advice = if *works { OR_REMOVE } else { "" };
-                Some(no_majority(state, name.as_str(), "etcd", remaining, silent, advice))
+                Some(no_majority(state, name.as_str(), "etcd", remaining, silent, *works))
             }
             Self::NeedsVote => Some(at_risk(format!(
                 "etcd has no majority without {name}, so it cannot remove that member; start {name} \

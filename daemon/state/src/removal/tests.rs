@@ -326,8 +326,9 @@ fn a_removal_that_costs_raft_its_majority_names_the_nodes_to_start() {
             refusal.message,
             format!(
                 "without node-2, Raft would have 3 voters, of which only 1 answer: no majority; \
-                 start {} again, or remove it first with `musterctl node remove`",
-                down.join(", ")
+                 {} do not answer; {}",
+                down.join(", "),
+                world.state.advice_for_silent(&id(3).min(id(4)))
             )
         );
     }
@@ -344,7 +345,8 @@ fn etcd_is_stopped_only_by_force_and_the_cost_is_stated() {
     assert_eq!(
         refusal.message,
         "without node-2, etcd would have 2 voters, of which only 1 answer: no majority; start \
-         node-3 again, or remove it first with `musterctl node remove`"
+         node-3 again, and read the log of its musterd if it stops; only if its machine is gone for good, run \
+         `musterctl node remove node-3`"
     );
     let forced = world.decide(2, true).unwrap();
     assert_eq!(

@@ -217,9 +217,13 @@ pub fn maintenance_obstacle(
             return None;
         }
         let (name, silent) = (state.name_or_id(node), voters.silent().next());
-        let next = match silent.map(|id| state.name_or_id(id)) {
+        let next = match silent {
             Some(other) => {
-                format!("{other} does not answer; start it, or run `musterctl node remove {other}`")
+                format!(
+                    "{} does not answer; {}",
+                    state.name_or_id(other),
+                    state.advice_for_silent(other)
+                )
             }
             None if is_lasting => format!("run `musterctl node remove {name}` first"),
             None => return None,

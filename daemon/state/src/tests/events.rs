@@ -9,13 +9,14 @@ fn record(node: u8, event: ObservedEvent, nonce: usize) -> Command {
 }
 
 /// Each kind of event, for the tests of encodings.
-pub(crate) fn samples() -> [(&'static str, Command); 10] {
+pub(crate) fn samples() -> [(&'static str, Command); 11] {
     let text = str::to_owned;
     [
         ("event-node-down", ObservedEvent::NodeDown),
         ("event-node-up", ObservedEvent::NodeUp),
         ("event-leader-elected", ObservedEvent::LeaderElected),
         ("event-node-started", ObservedEvent::NodeStarted { version: "0.1.0".into() }),
+        ("event-node-stopped", ObservedEvent::NodeStopped { reason: text("a full disk") }),
         ("event-unit-started", ObservedEvent::UnitStarted { unit: text("etcd") }),
         (
             "event-unit-exited",
@@ -96,4 +97,20 @@ fn a_change_of_address_is_an_event_from_the_third_level_on() {
         ]
     );
     assert_eq!(events_of_moves(TestReplica::founded(3)), [""; 0]);
+}
+
+#[test]
+fn the_reason_for_a_stop_lasts_until_the_next_start_and_replaces_the_advice_to_remove() {
+    let mut replica = TestReplica::with_etcd(3);
+    assert!(replica.state.advice_for_silent(&id(2)).contains("node remove node-2"));
+    replica.done(record(2, ObservedEvent::NodeStopped { reason: "newer\ndata".to_owned() }, 1));
+    // Gossip may find the node alive for a moment after its notice.
+    replica.done(record(2, ObservedEvent::NodeDown, 2));
+    replica.done(record(2, ObservedEvent::NodeUp, 3));
+    replica.state = replica.restored();
+    assert_eq!(replica.state.stop_reason(&id(2)), Some("newer data"));
+    assert_eq!(replica.state.stop_reason(&id(1)), None);
+    assert!(!replica.state.advice_for_silent(&id(2)).contains("remove"));
+    replica.done(record(2, ObservedEvent::NodeStarted { version: "0.3.0".into() }, 4));
+    assert_eq!(replica.state.stop_reason(&id(2)), None);
 }
