@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::{Check, HealthReply};
+use muster_messages::operator::{Check, HealthReply, HealthRequest};
 use muster_types::limits::MAX_MEMBERS;
 use muster_types::text::counted;
 use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::conditions::ConditionView;
+use super::conditions::{ConditionView, finding_rows};
 use super::config::{give_first_settings, has_first_settings};
 use super::failure::{CommandError, CommandFailure, ExitCode, summary};
 use super::failure_tolerance::FailureToleranceView;
@@ -32,7 +32,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Name of the row of the failure tolerance.
 const TOLERANCE: &str = "failure tolerance";
 
-/// Check the cluster; exit code 3 if a check fails
+/// Check the cluster; exit code 3 if a check fails or cannot run
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl health\n  \
@@ -40,6 +40,7 @@ const TOLERANCE: &str = "failure tolerance";
     musterctl health --wait --members 4              until a new machine has joined\n  \
     musterctl health --strict                        in a pipeline: a warning fails too\n  \
     musterctl health -o json | jq .failureTolerance")]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct Health {
     /// Wait until the cluster is healthy, at most for --timeout
     #[arg(long, conflicts_with = "interval")]
@@ -50,6 +51,9 @@ pub(crate) struct Health {
     /// Let every warning fail, also that of the failure tolerance
     #[arg(long)]
     strict: bool,
+    /// Compare the data of etcd's members also above 256 MiB. Each member pauses while it is hashed
+    #[arg(long, conflicts_with = "interval")]
+    compare_etcd: bool,
     /// Also list the checks that have no finding
     #[arg(long, short)]
     verbose: bool,
@@ -79,7 +83,8 @@ impl Health {
             let found = api.list_members().await?.members.len();
             counted = Some(enough_members(found, expected));
         }
-        let mut reply = api.check_health().await?;
+        let request = HealthRequest { compare_large_etcd: self.compare_etcd };
+        let mut reply = api.check_health_with(request).await?;
         reply.checks.extend(counted);
         if self.strict {
             fail_on_warnings(&mut reply);
@@ -248,7 +253,7 @@ pub(crate) struct HealthView {
     checks: Vec<ConditionView>,
     /// None if the node does not report it.
     failure_tolerance: Option<FailureToleranceView>,
-    /// Not every member was asked.
+    /// The time did not suffice for all checks.
     #[serde(skip)]
     is_incomplete: bool,
     #[serde(skip)]
@@ -271,13 +276,31 @@ impl From<HealthReply> for HealthView {
 impl HealthView {
     /// Lists the failed checks on one line.
     pub(crate) fn failed_checks(&self) -> String {
-        let failed: Vec<String> = self
-            .checks
-            .iter()
-            .filter(|check| !check.passed)
-            .map(|check| format!("{}: {}", check.name, check.detail))
-            .collect();
-        format!("not healthy: {}", failed.join("; "))
+        let failed =
+            self.causes().into_iter().map(|check| format!("{}: {}", check.name, check.detail));
+        format!("not healthy: {}", failed.collect::<Vec<_>>().join("; "))
+    }
+
+    /// Returns the ids of the checks that could not run.
+    pub(crate) fn unknown_checks(&self) -> Vec<&str> {
+        self.checks.iter().filter(|check| check.unknown).map(|check| check.id.as_str()).collect()
+    }
+
+    /// Returns the last line if no check has failed. The cluster is called healthy only if all have run.
+    fn verdict(&self) -> String {
+        let unknown = self.unknown_checks().len();
+        let passed = counted(self.checks.len() - unknown, "check");
+        match unknown {
+            0 => format!("healthy: {passed} passed"),
+            _ => format!("no fault found: {passed} passed, and {unknown} could not run"),
+        }
+    }
+
+    /// Returns the checks that have not passed. Unknown ones mostly follow from a failure, so they count only without one.
+    fn causes(&self) -> Vec<&ConditionView> {
+        let failed = self.checks.iter().filter(|check| !check.passed);
+        let (unknown, failed): (Vec<_>, Vec<_>) = failed.partition(|check| check.unknown);
+        if failed.is_empty() { unknown } else { failed }
     }
 
     /// Counts the failed checks.
@@ -288,7 +311,7 @@ impl HealthView {
 
     /// Shows a line for each failed check, so that a change of one does not repeat the others.
     fn show_progress(&self, members: &[String], progress: &mut ProgressDisplay) {
-        let failed: Vec<_> = self.checks.iter().filter(|check| !check.passed).collect();
+        let failed = self.causes();
         progress.keep_only(&failed.iter().map(|check| check.name.as_str()).collect::<Vec<_>>());
         for ConditionView { name, detail, .. } in failed {
             progress.update_keyed(
@@ -310,8 +333,11 @@ fn change_key(detail: &str, members: &[String]) -> String {
 
 impl Render for HealthView {
     fn text(&self) -> String {
-        let shown = self.checks.iter().filter(|check| self.is_verbose || check.has_finding());
-        let mut rows: Vec<_> = shown.map(ConditionView::row).collect();
+        let mut rows = if self.is_verbose {
+            self.checks.iter().map(ConditionView::row).collect()
+        } else {
+            finding_rows(&self.checks)
+        };
         let is_check = self.checks.iter().any(|check| check.name == TOLERANCE);
         if let Some(tolerance) = self.failure_tolerance.as_ref().filter(|_| !is_check)
             && (self.is_verbose || tolerance.warning.is_some())
@@ -321,9 +347,7 @@ impl Render for HealthView {
         }
         let findings = (!rows.is_empty()).then(|| table(["CHECK", "RESULT", "DETAIL"], rows));
         // The error of the command is the other verdict.
-        let verdict = self
-            .healthy
-            .then(|| format!("healthy: {} passed", counted(self.checks.len(), "check")));
+        let verdict = self.healthy.then(|| self.verdict());
         findings.into_iter().chain(verdict).collect::<Vec<_>>().join("\n")
     }
 }
@@ -357,10 +381,7 @@ mod tests {
     fn one_failed_check_is_ill_health() {
         let view = HealthView::from(reply(false));
         assert!(!view.healthy);
-        assert_eq!(
-            view.failed_checks(),
-            "not healthy: etcd: cp-2 does not answer; alarms: unknown: no answer"
-        );
+        assert_eq!(view.failed_checks(), "not healthy: etcd: cp-2 does not answer");
         assert_eq!(view.summary(), "not healthy: 2 of 3 checks did not pass");
         insta::assert_snapshot!(all_formats(&view));
         assert!(HealthView::from(reply(true)).healthy);
@@ -400,6 +421,32 @@ mod tests {
         assert_eq!(key("cp-1: no answer for 3 s; cp-2: no space"), "cp-1 cp-2");
         assert_eq!(key("cp-2: no answer for 4 s; cp-1: refused"), "cp-1 cp-2");
         assert_eq!(key("cp-12: no answer for 3 s"), "cp-12");
+    }
+
+    #[test]
+    fn a_check_beyond_a_limit_is_unknown_and_fails_only_with_strict() {
+        let mut large = HealthReply { failure_tolerance: None, ..reply(true) };
+        large.checks[1] = Check { unknown: true, warning: true, ..large.checks[1].clone() };
+        let view = HealthView::from(large.clone());
+        let text = view.text();
+        assert!(view.healthy && text.contains("UNKNOWN") && !text.contains("healthy"), "{text}");
+        fail_on_warnings(&mut large);
+        assert!(!HealthView::from(large).healthy);
+    }
+
+    #[test]
+    fn many_checks_that_are_unknown_for_one_reason_share_a_row_that_names_them() {
+        let check = |number| Check {
+            id: format!("id-{number}"),
+            name: format!("id-{number}"),
+            unknown: true,
+            detail: "unknown: no answer from worker-1".to_owned(),
+            ..Check::default()
+        };
+        let reply = HealthReply { checks: (0..9).map(check).collect(), ..HealthReply::default() };
+        let text = HealthView::from(reply).text();
+        assert_eq!(text.lines().count(), 2, "{text}");
+        assert!((0..9).all(|number| text.contains(&format!("id-{number}"))), "{text}");
     }
 
     #[test]

@@ -1,8 +1,13 @@
 //! `status`: shows the one condition that each node waits for.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use clap::Args;
+use muster_messages::hello::NodeRole;
 use muster_messages::operator::{
-    AuditEntry, BootStatus, MembersReply, NodeStatusReply, OsStatus, StatusReply, Unit, unit,
+    AuditEntry, BootStatus, Member, MembersReply, NodeStatusReply, OsStatus, StatusReply, Unit,
+    unit,
 };
 use muster_types::text::sanitize;
 use muster_types::wire::NOT_ASKED;
@@ -11,7 +16,7 @@ use serde::Serialize;
 use super::admit::{ApplicantView, applicant_table};
 use super::answers::show_answers;
 use super::audit::EntryView;
-use super::conditions::ConditionView;
+use super::conditions::{ConditionView, unknown_line};
 use super::failure::CommandFailure;
 use super::members::version_cell;
 use super::pki::LeafView;
@@ -108,6 +113,12 @@ pub(super) struct NodeView {
     ready: bool,
     waiting_for: Option<String>,
     unreachable: Option<String>,
+    /// The reason why an unreachable node has stopped itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stop_reason: Option<String>,
+    /// The command that reads its log if it runs Muster OS and has stopped.
+    #[serde(skip)]
+    os_logs: Option<String>,
     version: Option<String>,
     /// `None` without `muster-init`.
     pub(super) release: Option<String>,
@@ -228,18 +239,25 @@ impl NodeView {
         rows
     }
 
-    /// The command to try for a member that is not ready. A removal needs a majority.
+    /// The next step for a member that is not ready. A removal needs a majority.
     fn next_step(&self, is_stale: bool) -> Option<String> {
         let was_asked = self.unreachable.as_deref() != Some(NOT_ASKED);
         let name = self.name.as_ref().filter(|_| was_asked && !self.ready)?;
-        if self.unreachable.is_some() && is_stale {
-            return Some(format!(
-                "try: musterctl describe {name}; if the majority is gone for good, musterctl recover"
-            ));
-        }
         if self.unreachable.is_some() {
+            // A node that has stopped itself may have the only good data, and may not have told the cluster.
+            let last_resort = match (&self.stop_reason, is_stale) {
+                (Some(_), _) => "; it has the next step".to_owned(),
+                (None, true) => {
+                    "; only if the majority is gone for good, musterctl recover".to_owned()
+                }
+                (None, false) => {
+                    format!("; only if the machine is gone for good, musterctl node remove {name}")
+                }
+            };
+            let of_os =
+                self.os_logs.as_ref().map_or_default(|line| format!(" (Muster OS: {line})"));
             return Some(format!(
-                "try: musterctl describe {name}; if it is gone for good, musterctl node remove {name}"
+                "try: read the log on {name} with `journalctl -u musterd`{of_os}{last_resort}"
             ));
         }
         Some(match self.units.iter().find(|unit| unit.phase != "running") {
@@ -272,6 +290,8 @@ impl From<NodeStatusReply> for NodeView {
             ready,
             waiting_for: non_empty(waiting_for),
             unreachable: non_empty(unreachable),
+            stop_reason: non_empty(sanitize(&reply.stop_reason)),
+            os_logs: None,
             version: non_empty(version),
             release: reply.boot.as_ref().map(|boot| sanitize(&boot.release)),
             disk_commit_us: reply.disk_commit_us,
@@ -304,17 +324,29 @@ impl From<Unit> for UnitView {
     }
 }
 
+/// A worker knows no operator, and takes the code on its screen instead.
+fn os_logs_command(member: &Member) -> Option<String> {
+    let address = member.address.parse::<SocketAddr>().ok()?.ip();
+    let code = if member.role() == NodeRole::Worker { " --code" } else { "" };
+    Some(format!("musterctl os logs {address}{code}"))
+}
+
 impl StatusView {
     fn of(
         cluster: MembersReply,
         nodes: Vec<(String, NodeStatusReply)>,
         refused: Vec<AuditEntry>,
     ) -> Self {
+        let members: BTreeMap<_, _> = cluster.members.iter().map(|one| (&one.name, one)).collect();
+        let view = |(_, node): (String, NodeStatusReply)| NodeView {
+            os_logs: members.get(&node.name).and_then(|member| os_logs_command(member)),
+            ..node.into()
+        };
         Self {
+            nodes: nodes.into_iter().map(view).collect(),
             refused: refused.into_iter().map(EntryView::from).collect(),
             cluster_name: non_empty(cluster.cluster_name),
             cluster_id: non_empty(cluster.cluster_id),
-            nodes: nodes.into_iter().map(|(_, node)| node.into()).collect(),
             is_stale: cluster.stale,
             ..Self::default()
         }
@@ -326,7 +358,8 @@ impl StatusView {
             id.ends_with("-ready") || id.ends_with("-reachable") || id == "machine-preflight"
         };
         let others = self.conditions.iter().filter(move |condition| !repeats(&condition.id));
-        others.filter_map(|condition| condition.line("musterctl status"))
+        let lines = others.filter_map(|condition| condition.line("musterctl status"));
+        lines.chain(unknown_line(&self.conditions))
     }
 
     fn without_cluster(nodes: Vec<UnformedNode>, attempts: Vec<FailedAttempt>) -> Self {
@@ -335,6 +368,8 @@ impl StatusView {
             ready: false,
             waiting_for,
             unreachable,
+            stop_reason: None,
+            os_logs: None,
             version,
             units: Vec::new(),
             clock_ms: None,

@@ -58,8 +58,15 @@ impl ApiClient {
 
     /// Asks any node to run the health checks.
     pub(crate) async fn check_health(&mut self) -> Result<HealthReply, CallError> {
+        self.check_health_with(HealthRequest::default()).await
+    }
+
+    pub(crate) async fn check_health_with(
+        &mut self,
+        request: HealthRequest,
+    ) -> Result<HealthReply, CallError> {
         let what = "check the health";
-        self.call(CallIdempotency::Idempotent, what, HealthRequest {}, async |client, request| {
+        self.call(CallIdempotency::Idempotent, what, request, async |client, request| {
             client.health(request).await
         })
         .await

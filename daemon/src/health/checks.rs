@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use muster_messages::operator as wire;
 use muster_state::etcd::EtcdMemberPhase;
-use muster_state::{ClusterState, PendingOperatorReset};
-use muster_types::kubernetes::UnitDescriptor;
+use muster_state::{ClusterState, Member, PendingOperatorReset};
+use muster_types::kubernetes::{PROXY, UnitDescriptor};
 use muster_types::text::{counted, sanitize};
 use muster_types::wire::NOT_ASKED;
 use muster_types::{ClusterId, NodeId, UnixMillis};
 
-use super::finding::{Finding, RuleOutcome};
+use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use super::warnings::MAX_FINDINGS;
 
@@ -26,54 +26,60 @@ pub(super) fn without_vote(inputs: &HealthInputs) -> Vec<String> {
 }
 
 /// Finds the members that did not answer. If none was asked, gossip decides.
-pub(super) fn unreachable(inputs: &HealthInputs) -> Vec<Finding> {
+pub(super) fn unreachable(inputs: &HealthInputs) -> RuleOutcome {
     if inputs.nodes.is_empty() {
         let names = inputs.silent.iter().map(|id| inputs.state.name_or_id(id));
-        return names.map(|name| Finding::on(&name, format!("{name} is down"))).collect();
+        return found(names.map(|name| Finding::on(&name, format!("{name} is down"))));
     }
     let nodes = inputs.nodes.iter().filter(|node| !node.unreachable.is_empty());
     let (late, silent): (Vec<_>, Vec<_>) = nodes.partition(|node| node.unreachable == NOT_ASKED);
-    // First, so that it is never cut off.
     let late =
         (!late.is_empty()).then(|| format!("{}: {NOT_ASKED}", counted(late.len(), "member")));
+    if silent.is_empty() {
+        return RuleOutcome::Checked(Vec::new()).unless(late);
+    }
     let silent = silent.iter().map(|node| Finding::on(&node.name, node.unreachable.clone()));
-    late.map(Finding::from).into_iter().chain(silent).collect()
+    // First, so that it is never cut off.
+    found(late.map(Finding::from).into_iter().chain(silent))
 }
 
 pub(super) fn waiting(node: &wire::NodeStatusReply) -> Option<String> {
     (!node.ready).then(|| format!("{} waits for {}", node.name, node.waiting_for))
 }
 
-/// Checks a unit of Kubernetes, if a node has it. A node's own condition is only the first of its problems.
-pub(super) fn unit_problems(
-    row: &UnitDescriptor,
-    state: &ClusterState,
-    nodes: &[wire::NodeStatusReply],
-) -> RuleOutcome {
-    let servers = state.members().filter(|member| member.is_control_plane());
-    let servers: BTreeSet<_> = servers.map(|member| member.name.as_str()).collect();
-    let (mut is_used, mut findings, mut unexamined) = (false, Vec::new(), None);
-    for node in
-        nodes.iter().filter(|node| row.is_on_workers || servers.contains(node.name.as_str()))
-    {
-        let unit = node.units.iter().find(|unit| unit.name == row.name);
-        is_used |= unit.is_some();
-        let problem = unit.and_then(|unit| unit_finding(&node.name, unit));
-        findings.extend(problem.map(|text| Finding::on(&node.name, text)));
-        // A ready node without any such unit runs no Kubernetes.
-        if !node.ready && node.units.iter().all(|other| UnitDescriptor::find(&other.name).is_none())
-        {
-            unexamined = unexamined.or(Some(&node.name));
-        }
-    }
-    findings.truncate(MAX_FINDINGS);
-    match unexamined {
-        _ if !is_used => RuleOutcome::Omitted,
-        Some(name) if findings.is_empty() => {
-            RuleOutcome::Unknown(format!("{name} reports no unit of Kubernetes"))
-        }
-        _ => RuleOutcome::Checked(findings),
-    }
+/// Returns the nodes on which a unit of Kubernetes would run.
+fn hosts_of<'a>(
+    row: &'a UnitDescriptor,
+    inputs: &'a HealthInputs,
+) -> impl Iterator<Item = &'a wire::NodeStatusReply> {
+    let is_server = |name| inputs.state.find(name).is_ok_and(Member::is_control_plane);
+    inputs.nodes.iter().filter(move |node| row.is_on_workers || is_server(&node.name))
+}
+
+/// Returns true if a node has not said which units of Kubernetes it has. A ready node without any runs no Kubernetes.
+fn hides_units(node: &wire::NodeStatusReply) -> bool {
+    !node.ready && node.units.iter().all(|unit| UnitDescriptor::find(&unit.name).is_none())
+}
+
+/// Returns true if a node has this unit, or may have it.
+pub(super) fn may_run_unit(row: &UnitDescriptor, inputs: &HealthInputs) -> bool {
+    let is_possible =
+        inputs.state.kubernetes().is_some_and(|all| row.name != PROXY || all.network.has_proxy);
+    hosts_of(row, inputs).any(|node| {
+        node.units.iter().any(|unit| unit.name == row.name) || (is_possible && hides_units(node))
+    })
+}
+
+/// Checks a unit of Kubernetes. A node's own condition is only the first of its problems.
+pub(super) fn unit_problems(row: &UnitDescriptor, inputs: &HealthInputs) -> RuleOutcome {
+    let answering = || hosts_of(row, inputs).filter(|node| node.unreachable.is_empty());
+    let findings = answering().filter_map(|node| {
+        let unit = node.units.iter().find(|unit| unit.name == row.name)?;
+        Some(Finding::on(&node.name, unit_finding(&node.name, unit)?))
+    });
+    let unexamined = answering().find(|node| hides_units(node));
+    found(findings.take(MAX_FINDINGS))
+        .unless(unexamined.map(|node| format!("{} reports no unit of Kubernetes", node.name)))
 }
 
 /// Returns the reason why a unit does not serve. An older node sends only the phase. A unit that an operator has
@@ -87,7 +93,7 @@ fn unit_finding(node: &str, unit: &wire::Unit) -> Option<String> {
         .then(|| format!("{} of {node} is {}", unit.name, phase.word()))
 }
 
-/// Compares the ids that the members of etcd list. Another check names a member that does not answer.
+/// Compares the ids that the members of etcd list.
 pub(super) fn differing_lists(views: &[(String, BTreeSet<String>)]) -> Result<Vec<String>, String> {
     let (_, first) = views.first().ok_or("no member answers")?;
     if views.iter().all(|(_, ids)| ids == first) {
@@ -221,7 +227,8 @@ mod tests {
         let state = ClusterState::default();
         let inputs =
             HealthInputs { nodes: nodes.to_vec(), ..HealthInputs::new(&state, state.now()) };
-        let texts: Vec<_> = unreachable(&inputs).into_iter().map(|finding| finding.text).collect();
+        let RuleOutcome::Checked(findings) = unreachable(&inputs) else { panic!("no finding") };
+        let texts: Vec<_> = findings.into_iter().map(|finding| finding.text).collect();
         assert_eq!(texts, [&format!("2 members: {NOT_ASKED}"), "a is silent"]);
     }
 

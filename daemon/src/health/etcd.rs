@@ -1,15 +1,22 @@
 //! The rules that read the answers of etcd's members. Pure.
 
+use std::time::Duration;
+
 use muster_messages::operator as wire;
 use muster_messages::operator::unit::Phase;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_units::units::etcd::EtcdTuning;
 use muster_units::units::version_rules::etcd_warning;
 
+use super::checks::differing_lists;
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use super::warnings::{is_control_plane, lagging};
 use crate::etcd::alarms::is_alarm;
+use crate::etcd::comparison::DataComparison;
+
+/// Age from which the result of a comparison names its age.
+const NOTABLE_AGE: Duration = Duration::from_secs(10);
 
 /// The error in the status of a member that knows no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
@@ -46,24 +53,25 @@ impl Voter {
     }
 
     fn finding(self, name: &str) -> Option<Finding> {
-        let (text, next) = match self {
-            Self::Stopped => (format!("etcd is stopped on {name}"), "service start etcd -n NODE"),
-            Self::NodeDown => (format!("{name} is down or cut off"), "describe NODE"),
-            Self::Silent => (format!("etcd does not answer on {name}"), "logs etcd -n NODE"),
-            Self::Lost => (format!("the member of {name} is lost"), "etcd members"),
-            Self::Leaderless => (format!("{name} has no leader"), "logs etcd -n NODE"),
+        let on = |text| Finding::on(name, text);
+        Some(match self {
+            Self::Stopped => {
+                on(format!("etcd is stopped on {name}")).with_next("service start etcd -n NODE")
+            }
+            Self::NodeDown => on(format!("{name} is down or cut off")).with_next("describe NODE"),
+            Self::Silent => {
+                on(format!("etcd does not answer on {name}")).with_next("logs etcd -n NODE")
+            }
+            Self::Lost => on(format!("the member of {name} is lost")).with_next("etcd members"),
+            Self::Leaderless => on(format!("{name} has no leader")).with_next("logs etcd -n NODE"),
             Self::Serving => return None,
-        };
-        Some(Finding::on(name, text).with_next(next))
+        })
     }
 }
 
 /// Checks that a majority of the voters follows a leader.
 pub(super) fn quorum(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
-    if inputs.etcd.is_none() {
-        return RuleOutcome::Omitted;
-    }
     if state
         .etcd()
         .nodes()
@@ -114,11 +122,43 @@ pub(super) fn alarms(inputs: &HealthInputs) -> RuleOutcome {
         "" => format!("unknown member {}: {}", alarm.member_id, alarm.alarm).into(),
         node => Finding::on(node, format!("{node}: {}", alarm.alarm)),
     };
-    match &inputs.probes.alarms {
-        Some(Ok(alarms)) => found(alarms.iter().map(finding)),
-        Some(Err(why)) => RuleOutcome::Unknown(why.clone()),
-        None => RuleOutcome::Omitted,
-    }
+    inputs.probes.alarms.judge(|alarms| found(alarms.iter().map(finding)))
+}
+
+pub(super) fn member_lists(inputs: &HealthInputs) -> RuleOutcome {
+    let lists = &inputs.probes.member_lists;
+    let mut answering = inputs.etcd.iter().flatten().filter(|one| one.unreachable.is_empty());
+    let missing = answering.find(|member| lists.iter().all(|(node, _)| *node != member.node));
+    differing_lists(lists)
+        .map_or_else(RuleOutcome::Unknown, found)
+        .unless(missing.map(|member| format!("the etcd of {} lists no members", member.node)))
+}
+
+pub(super) fn data(inputs: &HealthInputs) -> RuleOutcome {
+    let is_complete = inputs.etcd.iter().flatten().all(|member| member.unreachable.is_empty());
+    inputs.probes.data.judge(|comparison| match comparison {
+        DataComparison::Different(one) => found([Finding::on(&one.member, one.text.clone())]),
+        DataComparison::Equal { age } if *age >= NOTABLE_AGE => RuleOutcome::Held(*age),
+        DataComparison::TooLarge { size, limit } => {
+            let text = format!(
+                "etcd has {} MiB in use; above {} MiB its members are compared only on request, because each \
+                 pauses meanwhile",
+                size >> 20,
+                limit >> 20
+            );
+            let finding = Finding::from(text).with_next("health --compare-etcd --timeout 5m");
+            RuleOutcome::BeyondLimit(finding)
+        }
+        DataComparison::MixedVersions => {
+            let text = "the hashes of different versions of etcd cannot be compared".to_owned();
+            RuleOutcome::BeyondLimit(Finding::from(text).with_next("etcd status"))
+        }
+        DataComparison::Incomplete(why) if is_complete => RuleOutcome::Unknown((*why).to_owned()),
+        // The table makes a silent member unknown, and names it.
+        DataComparison::Incomplete(_) | DataComparison::Equal { .. } => {
+            RuleOutcome::Checked(Vec::new())
+        }
+    })
 }
 
 pub(super) fn near_quota(inputs: &HealthInputs) -> RuleOutcome {
@@ -157,7 +197,8 @@ pub(super) fn outdated_versions(inputs: &HealthInputs) -> RuleOutcome {
 }
 
 pub(super) fn foreign_members(inputs: &HealthInputs) -> RuleOutcome {
-    let Some(listed) = &inputs.probes.listed else { return RuleOutcome::Omitted };
-    let others = listed.iter().filter(|member| !is_control_plane(inputs.state, &member.name));
-    found(others.map(|member| format!("not {}", member.id)))
+    inputs.probes.listed.judge(|listed| {
+        let others = listed.iter().filter(|member| !is_control_plane(inputs.state, &member.name));
+        found(others.map(|member| format!("not {}", member.id)))
+    })
 }

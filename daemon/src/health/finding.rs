@@ -1,5 +1,7 @@
 //! The result of a rule: the findings that violate its condition.
 
+use std::time::Duration;
+
 /// One violation of a condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Finding {
@@ -26,19 +28,37 @@ impl From<String> for Finding {
     }
 }
 
-/// The result of one rule.
+/// The result of one rule. A rule cannot leave its condition out: the table says where a condition applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RuleOutcome {
-    /// The condition holds if there is no finding.
+    /// The condition holds if there is no finding, and the rule has seen all that it reads.
     Checked(Vec<Finding>),
+    /// It held at an earlier check, this long ago.
+    Held(Duration),
     /// It does not hold, and that is a failure whatever its usual severity.
     Failed(Vec<Finding>),
     /// It does not hold, and need not hold yet.
     NotDue(Finding),
     /// It could not be checked, for this reason.
     Unknown(String),
-    /// It does not apply to this cluster, or another condition reports why its input is missing.
-    Omitted,
+    /// It could not be checked for a reason that a sound cluster may have, so it fails only with `--strict`.
+    BeyondLimit(Finding),
+}
+
+impl RuleOutcome {
+    /// Returns true if the rule has found nothing against its condition.
+    pub(crate) const fn holds(&self) -> bool {
+        match self {
+            Self::Checked(findings) => findings.is_empty(),
+            Self::Held(_) => true,
+            Self::Failed(_) | Self::NotDue(_) | Self::Unknown(_) | Self::BeyondLimit(_) => false,
+        }
+    }
+
+    /// Makes the outcome unknown if it holds although a part was `unseen`. Findings count in any case.
+    pub(crate) fn unless(self, unseen: Option<String>) -> Self {
+        unseen.filter(|_| self.holds()).map_or(self, Self::Unknown)
+    }
 }
 
 pub(crate) fn found(findings: impl IntoIterator<Item = impl Into<Finding>>) -> RuleOutcome {

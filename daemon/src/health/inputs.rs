@@ -10,6 +10,33 @@ use muster_types::{NodeId, NodeName, UnixMillis};
 
 use super::blocked_ports::BlockedPath;
 use super::finding::{Finding, RuleOutcome, found};
+use crate::etcd::comparison::DataComparison;
+
+/// The reason why nothing follows from the state of a node without a leader.
+pub(super) const UNCONFIRMED: &str = "no leader confirms this node's state";
+
+/// The result of a probe, or the reason why there is none.
+#[derive(Debug, Clone)]
+pub(crate) struct Probed<T>(Result<T, String>);
+
+impl<T> Probed<T> {
+    /// Applies a rule to the result. Without one the outcome is unknown.
+    pub(crate) fn judge(&self, rule: impl FnOnce(&T) -> RuleOutcome) -> RuleOutcome {
+        self.0.as_ref().map_or_else(|why| RuleOutcome::Unknown(why.clone()), rule)
+    }
+}
+
+impl<T> From<Result<T, String>> for Probed<T> {
+    fn from(result: Result<T, String>) -> Self {
+        Self(result)
+    }
+}
+
+impl<T> Default for Probed<T> {
+    fn default() -> Self {
+        Self(Err("it was not probed".to_owned()))
+    }
+}
 
 /// The work that gathers inputs. Each level includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +63,8 @@ pub(crate) struct HealthInputs<'a> {
     pub(crate) raft_voters: BTreeSet<NodeId>,
     /// Members that did not answer. For one that was not asked, gossip decides.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// This node's last listing of the Nodes has succeeded, so the next two fields are current.
+    pub(crate) has_listed_nodes: bool,
     pub(crate) cordoned: BTreeSet<NodeName>,
     /// What each Node under pressure lacks.
     pub(crate) shortages: BTreeMap<NodeName, &'static str>,
@@ -55,26 +84,29 @@ pub(crate) struct HealthProbes {
     pub(crate) ports: Vec<wire::NodeStatusReply>,
     /// Some workers, each with its probes of the control plane.
     pub(crate) workers: Vec<wire::NodeStatusReply>,
-    /// etcd's members; `None` without an answer.
-    pub(crate) listed: Option<Vec<wire::EtcdMember>>,
+    /// The nodes that were asked for those probes, and have not answered.
+    pub(crate) silent: Vec<String>,
+    /// etcd's members.
+    pub(crate) listed: Probed<Vec<wire::EtcdMember>>,
     /// The ids that each member of etcd lists, by the name of its node.
     pub(crate) member_lists: Vec<(String, BTreeSet<String>)>,
-    pub(crate) alarms: Option<Result<Vec<wire::EtcdAlarm>, String>>,
-    /// Differences in etcd's data; `None` if it was not compared.
-    pub(crate) differences: Option<Vec<Finding>>,
+    pub(crate) alarms: Probed<Vec<wire::EtcdAlarm>>,
+    pub(crate) data: Probed<DataComparison>,
     pub(crate) addons: AddonReports,
     /// The reason for each gate that holds up the rollout.
     pub(crate) closed_gates: Vec<String>,
-    /// The paths from this node through another pod network that are broken; `None` if they were not probed.
-    pub(crate) other_network: Option<Vec<Finding>>,
+    /// The paths from this node through another pod network that are broken.
+    pub(crate) other_network: Probed<Vec<Finding>>,
 }
 
-/// What the API of Kubernetes says about add-ons. `None` without an answer, which another condition reports.
+/// What the API of Kubernetes says about add-ons.
 #[derive(Debug, Default)]
 pub(crate) struct AddonReports {
-    pub(crate) workloads: Option<Vec<String>>,
-    pub(crate) apis: Option<Vec<String>>,
-    pub(crate) stuck_nodes: Option<Vec<StuckNode>>,
+    pub(crate) workloads: Probed<Vec<String>>,
+    pub(crate) apis: Probed<Vec<String>>,
+    pub(crate) stuck_nodes: Probed<Vec<StuckNode>>,
+    /// The API has not answered in time, so a call with more time may get further.
+    pub(crate) is_late: bool,
 }
 
 impl<'a> HealthInputs<'a> {
@@ -88,6 +120,7 @@ impl<'a> HealthInputs<'a> {
             leaderless: None,
             raft_voters: BTreeSet::new(),
             silent: BTreeSet::new(),
+            has_listed_nodes: false,
             cordoned: BTreeSet::new(),
             shortages: BTreeMap::new(),
             nodes: Vec::new(),
@@ -118,7 +151,7 @@ impl<'a> HealthInputs<'a> {
     pub(crate) fn confirmed(&self, findings: Vec<String>) -> RuleOutcome {
         match self.leaderless {
             None => found(findings),
-            Some(_) => RuleOutcome::Unknown("no leader confirms this node's state".to_owned()),
+            Some(_) => RuleOutcome::Unknown(UNCONFIRMED.to_owned()),
         }
     }
 
@@ -142,10 +175,5 @@ impl<'a> HealthInputs<'a> {
             Finding { text, node: Some(from), next }
         };
         self.compared(paths.into_iter().map(finding).collect::<Vec<_>>())
-    }
-
-    /// Omits a result in a cluster without Kubernetes.
-    pub(crate) fn with_kubernetes(&self, outcome: RuleOutcome) -> RuleOutcome {
-        if self.state.kubernetes().is_some() { outcome } else { RuleOutcome::Omitted }
     }
 }

@@ -28,6 +28,7 @@ pub(crate) fn gather<'a>(
         leaderless,
         raft_voters,
         silent: down.map(|(id, _)| *id).filter(|id| state.member(id).is_some()).collect(),
+        has_listed_nodes: status.get(|node| node.kubernetes.has_listed_nodes),
         cordoned: status.get(|node| node.kubernetes.cordoned.clone()),
         shortages: status.get(|node| node.kubernetes.shortages.clone()),
         ..HealthInputs::new(state, cluster_now(state))

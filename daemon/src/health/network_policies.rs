@@ -35,9 +35,6 @@ pub(crate) fn without_pod_security<'a>(
 }
 
 pub(super) fn pod_security(inputs: &HealthInputs) -> RuleOutcome {
-    if inputs.state.kubernetes().is_none() {
-        return RuleOutcome::Omitted;
-    }
     found(without_pod_security(inputs.state, inputs.answering()).iter().map(|name| {
         let text = format!(
             "the API server of {name} admits any pod until its restart, which waits for another ready API server \
@@ -47,11 +44,7 @@ pub(super) fn pod_security(inputs: &HealthInputs) -> RuleOutcome {
     }))
 }
 
-/// Omits the condition with another pod network, which may enforce them itself.
 pub(super) fn unenforced(inputs: &HealthInputs) -> RuleOutcome {
-    if !inputs.state.kubernetes().is_some_and(|kubernetes| kubernetes.network.has_bridge) {
-        return RuleOutcome::Omitted;
-    }
     let is_confined = inputs.state.feature_level() >= POD_CONFINEMENT;
     let older = if is_confined { older_workers(inputs.state) } else { Vec::new() };
     found(findings(&inputs.answering().collect::<Vec<_>>(), &older))

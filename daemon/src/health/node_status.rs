@@ -133,6 +133,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         ready: waiting_for.is_none(),
         waiting_for: waiting_for.unwrap_or_default(),
         unreachable: String::new(),
+        stop_reason: String::new(),
         version: VERSION.to_owned(),
         build: crate::process::version::build().to_owned(),
         unit_versions,
@@ -253,6 +254,10 @@ fn config_message(
         let why = "runs with earlier settings until `musterctl config rollout` reboots it";
         status.problems.insert(muster_config::MACHINE.to_owned(), why.to_owned());
         outdated_units.push(muster_config::MACHINE.to_owned());
+    }
+    // The code that finds a problem of the machine does not know the node's name.
+    for why in status.problems.values_mut() {
+        *why = why.replace("-n NODE`", &format!("-n {node}`"));
     }
     let blanks = blanks.iter().take(super::warnings::MAX_FINDINGS);
     let drift =

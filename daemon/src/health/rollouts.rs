@@ -90,22 +90,19 @@ pub(super) fn awaited_nodes(inputs: &HealthInputs) -> Vec<Finding> {
     for id in &needed {
         let is_unready = inputs.node(&state.name_or_id(id)).is_some_and(|node| !node.ready);
         if inputs.silent.contains(id) {
-            findings.push(finding(
-                id,
-                "is down: no other control-plane node goes until it is back or removed",
-            ));
+            findings
+                .push(finding(id, "is down: no other control-plane node goes while it is missing"));
         } else if is_unready && rollout.disrupted().next().is_none() {
             findings.push(finding(id, "is not ready"));
         }
     }
     for id in waiting(rollout).filter(|id| inputs.silent.contains(id) && !needed.contains(id)) {
         let (problem, next) = match rollout.disruption {
-            Disruption::Rotate { .. } => (
-                "is down: a rotation needs every member, so start it or remove it",
-                "describe NODE",
-            ),
+            Disruption::Rotate { .. } => {
+                ("is down: a rotation needs every member", "describe NODE")
+            }
             _ if is_plan(rollout) => {
-                ("is down: start it, or skip it once the rollout runs", "rollout skip NODE")
+                ("is down: start it, or skip it once the rollout runs", "describe NODE")
             }
             _ => ("is down: start it, or skip it", "rollout skip NODE"),
         };
@@ -117,9 +114,6 @@ pub(super) fn awaited_nodes(inputs: &HealthInputs) -> Vec<Finding> {
 /// Finds the nodes that lack the cluster's release, each with the reason.
 pub(super) fn behind(inputs: &HealthInputs) -> RuleOutcome {
     let convergences = inputs.state.convergences(inputs.rollout_time);
-    if convergences.is_empty() {
-        return RuleOutcome::Omitted;
-    }
     let behind = convergences.iter().flat_map(|one| one.behind.iter().map(move |node| (one, node)));
     found(behind.map(|(convergence, BehindNode { node, obstacle })| {
         let silence = inputs.silent.contains(node).then_some("it is down");

@@ -1,6 +1,5 @@
 //! The rules about machines that know more than they should. Pure.
 
-use muster_state::feature_level::WORKERS_WITHOUT_SECRETS;
 use muster_state::{TokenStatus, rotation};
 use muster_types::Role;
 use muster_types::text::sanitize;
@@ -30,9 +29,6 @@ pub(super) fn removed_key_holders(inputs: &HealthInputs) -> RuleOutcome {
 /// older ones.
 pub(super) fn workers_with_secrets(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
-    if state.feature_level() < WORKERS_WITHOUT_SECRETS {
-        return RuleOutcome::Omitted;
-    }
     let files = inputs.answering().flat_map(|node| {
         let files = node.secret_files.iter().take(MAX_FINDINGS);
         files.map(|file| {

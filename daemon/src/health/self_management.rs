@@ -1,34 +1,67 @@
 //! The rules about what the cluster does by itself: healing, and changes from its object in Kubernetes. Pure.
 
+use muster_state::ClusterState;
 use muster_state::gitops::ObjectPhase;
 
-use super::finding::{RuleOutcome, found};
+use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use crate::config::agreed;
 
+fn heals(state: &ClusterState) -> Option<bool> {
+    agreed::of_state(state).ok().map(|config| config.healing_grace_period().is_some())
+}
+
+/// A configuration that cannot be read may enable healing.
+pub(super) fn uses_standbys(state: &ClusterState) -> bool {
+    heals(state) != Some(false) || state.standbys().next().is_some()
+}
+
 pub(super) fn standby(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
-    let heals = agreed::of_state(state).is_ok_and(|it| it.healing_grace_period().is_some());
-    let problem = match (heals, state.standbys().next().is_some()) {
-        (false, false) => return RuleOutcome::Omitted,
-        (false, true) => Some("no standby is used, because cluster.healing.gracePeriod is not set"),
-        (true, false) => Some("no standby is left"),
-        (true, true) => state
-            .standbys()
-            .all(|one| inputs.silent.contains(&one.id))
-            .then_some("no standby answers"),
+    let answers = |id| !inputs.silent.contains(id);
+    let finding = match (heals(state), state.standbys().next()) {
+        (Some(false), Some(_)) => Some(
+            Finding::from(
+                "no standby is used, because cluster.healing.gracePeriod is not set".to_owned(),
+            )
+            .with_next("config patch -p 'cluster: {healing: {gracePeriod: 15m}}'"),
+        ),
+        (Some(true), None) => {
+            let finding = Finding::from("no standby is left".to_owned());
+            let workers = state.members().filter(|one| !one.is_control_plane() && answers(&one.id));
+            Some(match workers.map(|one| &one.name).min() {
+                Some(name) => finding.with_next(&format!("node standby {name}")),
+                None => finding,
+            })
+        }
+        (Some(true), Some(first)) if !state.standbys().any(|one| answers(&one.id)) => Some(
+            Finding::on(first.name.as_str(), "no standby answers".to_owned())
+                .with_next("describe NODE"),
+        ),
+        _ => None,
     };
-    found(problem.map(str::to_owned))
+    found(finding)
+}
+
+/// A configuration that cannot be read may enable the object.
+pub(super) fn follows_object(state: &ClusterState) -> bool {
+    state.object_change().is_some() && !agreed::of_state(state).is_ok_and(|it| !it.has_gitops())
 }
 
 pub(super) fn object(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
-    let is_enabled = agreed::of_state(state).is_ok_and(|config| config.has_gitops());
-    let Some(change) = state.object_change().filter(|_| is_enabled) else {
-        return RuleOutcome::Omitted;
-    };
+    let Some(change) = state.object_change() else { return RuleOutcome::Checked(Vec::new()) };
     if change.history != state.etcd_history() {
         return found(["etcd was restored, and the object may be an old one".to_owned()]);
     }
-    found(change.failure.clone().filter(|_| change.phase != ObjectPhase::Done))
+    let failure = change.failure.clone().filter(|_| change.phase != ObjectPhase::Done);
+    found(failure.map(|why| {
+        // `config resume` would try the failed change again.
+        if change.is_taken_back() {
+            Finding::from(format!("{why}; the change is being taken back"))
+                .with_next("rollout list")
+        } else {
+            Finding::from(why)
+        }
+    }))
 }

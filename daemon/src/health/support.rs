@@ -33,5 +33,5 @@ pub(super) fn unsupported(inputs: &HealthInputs) -> RuleOutcome {
     let finding = |((text, next), nodes): ((String, &str), Vec<String>)| {
         Finding::from(format!("{text} ({})", short_list(&nodes))).with_next(next)
     };
-    inputs.with_kubernetes(found(nodes.into_iter().map(finding)))
+    found(nodes.into_iter().map(finding))
 }

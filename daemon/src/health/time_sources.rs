@@ -1,6 +1,6 @@
 //! The rule about what corrects the clocks of the nodes with Muster OS.
 
-use muster_messages::operator::TimeSource;
+use muster_messages::operator::{NodeStatusReply, TimeSource};
 
 use super::finding::{RuleOutcome, found};
 use super::inputs::HealthInputs;
@@ -8,12 +8,13 @@ use super::inputs::HealthInputs;
 /// Nodes that a finding names.
 const MAX_NAMES: usize = 5;
 
+/// Returns true if Muster sets the node's clock.
+pub(super) fn is_managed(node: &NodeStatusReply) -> bool {
+    node.os.is_some() && node.time_source() != TimeSource::Unspecified
+}
+
 pub(super) fn without_time_server(inputs: &HealthInputs) -> RuleOutcome {
-    let managed = inputs.answering().filter(|node| node.os.is_some());
-    let managed = managed.filter(|node| node.time_source() != TimeSource::Unspecified);
-    if managed.clone().next().is_none() {
-        return RuleOutcome::Omitted;
-    }
+    let managed = inputs.answering().filter(|node| is_managed(node));
     let with = |source| {
         let nodes = managed.clone().filter(|node| node.time_source() == source);
         names(&nodes.map(|node| node.name.as_str()).collect::<Vec<_>>())
@@ -47,7 +48,7 @@ fn names(all: &[&str]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::operator::{NodeStatusReply, OsStatus};
+    use muster_messages::operator::OsStatus;
     use muster_state::fixtures::TestReplica;
 
     use super::*;
@@ -82,6 +83,6 @@ mod tests {
         assert_eq!(outcome([cluster, ntp, cluster], os()), Some(vec![false]));
         assert_eq!(outcome([cluster; 3], os()), Some(vec![true]));
         assert_eq!(outcome([ntp, ntp, TimeSource::None], os()), Some(vec![true]));
-        assert_eq!(outcome([TimeSource::None; 3], None), None);
+        assert_eq!(outcome([TimeSource::None; 3], None), Some(vec![]));
     }
 }

@@ -100,7 +100,20 @@ pub(super) fn mixed_releases(inputs: &HealthInputs) -> RuleOutcome {
     found(mixed.map(|(release, nodes)| format!("{} on {}", sanitize(release), short_list(nodes))))
 }
 
-pub(super) fn slow_disk(state: &ClusterState, node: &wire::NodeStatusReply) -> Option<String> {
+/// A node needs some commits for its first measurement.
+pub(super) fn slow_disks(inputs: &HealthInputs) -> RuleOutcome {
+    let outcome = inputs.each_node(|node| slow_disk(inputs.state, node));
+    let mut nodes = inputs.answering().filter(|node| is_control_plane(inputs.state, &node.name));
+    match nodes.find(|node| node.disk_commit_us.is_none()) {
+        Some(node) if outcome.holds() => {
+            let text = format!("{} has not measured its disk yet", node.name);
+            RuleOutcome::BeyondLimit(Finding::on(&node.name, text).with_next(""))
+        }
+        _ => outcome,
+    }
+}
+
+fn slow_disk(state: &ClusterState, node: &wire::NodeStatusReply) -> Option<String> {
     let commit = Duration::from_micros(node.disk_commit_us?);
     (commit >= SLOW_COMMIT && is_control_plane(state, &node.name)).then(|| {
         let millis = commit.as_millis();
@@ -120,6 +133,7 @@ pub(super) fn unschedulable_nodes(inputs: &HealthInputs) -> RuleOutcome {
         (node, format!("{node} is short of {lacked}, so its kubelet refuses and evicts pods"))
     });
     found(cordons.chain(shortages).map(|(node, text)| Finding::on(node.as_str(), text)))
+        .unless((!inputs.has_listed_nodes).then(|| "this node cannot list the Nodes".to_owned()))
 }
 
 pub(super) fn missing_snapshot(inputs: &HealthInputs) -> RuleOutcome {
@@ -215,27 +229,41 @@ pub(super) fn disk_space(of: &HealthInputs) -> RuleOutcome {
     let others =
         others.into_iter().filter_map(|node| Some(Finding::on(&node.name, filling_disk(node)?)));
     if full.is_empty() {
-        return found(others);
+        return found(others).unless(unmeasured(of));
     }
     let full = full.into_iter().map(|node| {
         let finding =
             Finding::on(&node.name, format!("{} has no space or no inodes left", node.name));
-        if node.os.is_some() { finding.with_next("os space ADDRESS") } else { finding }
+        let member = of.state.find(&node.name).ok().filter(|_| node.os.is_some());
+        let Some((member, address)) = member.and_then(|one| Some((one, one.addresses.first()?)))
+        else {
+            return finding;
+        };
+        // A worker knows no operator, and takes the code on its screen instead.
+        let code = if member.is_control_plane() { "" } else { " --code" };
+        finding.with_next(&format!("os space {}{code}", address.ip()))
     });
     RuleOutcome::Failed(full.chain(others).collect())
 }
 
 /// kubelet evicts pods below 15 %.
 fn filling_disk(node: &wire::NodeStatusReply) -> Option<String> {
-    let Some(wire::NodeResources { disk, disk_free, .. }) = node.resources else {
-        return Some(format!("{} cannot read the sizes of its disk and memory", node.name));
-    };
+    let wire::NodeResources { disk, disk_free, .. } = node.resources?;
     let percent = disk_free.saturating_mul(100).checked_div(disk)?;
     (percent < 20 || disk_free < 1 << 30)
         .then(|| format!("{} has {} MiB ({percent} %)", node.name, disk_free >> 20))
 }
 
-pub(super) fn little_memory(state: &ClusterState, node: &wire::NodeStatusReply) -> Option<String> {
+fn unmeasured(inputs: &HealthInputs) -> Option<String> {
+    let node = inputs.answering().find(|node| node.resources.is_none())?;
+    Some(format!("{} cannot read the sizes of its disk and memory", node.name))
+}
+
+pub(super) fn memory(inputs: &HealthInputs) -> RuleOutcome {
+    inputs.each_node(|node| little_memory(inputs.state, node)).unless(unmeasured(inputs))
+}
+
+fn little_memory(state: &ClusterState, node: &wire::NodeStatusReply) -> Option<String> {
     let needed = if is_control_plane(state, &node.name) { MIN_MEMORY } else { MIN_MEMORY / 2 };
     let memory = node.resources?.memory;
     (memory < needed).then(|| format!("{} has {} of {} MiB", node.name, memory >> 20, needed >> 20))
@@ -294,14 +322,11 @@ pub(super) fn failed_snapshot(node: &wire::NodeStatusReply) -> Option<String> {
     (!problem.is_empty()).then(|| format!("{}: {problem}", node.name))
 }
 
-/// Checks the addresses for metrics or for logs, if a node has any.
+/// Checks the addresses for metrics or for logs.
 pub(super) fn failing_endpoints(
     inputs: &HealthInputs,
     endpoints: fn(&wire::NodeStatusReply) -> &[wire::TelemetryEndpoint],
 ) -> RuleOutcome {
-    if inputs.answering().all(|node| endpoints(node).is_empty()) {
-        return RuleOutcome::Omitted;
-    }
     inputs.each_node(|node| {
         let failing = endpoints(node).iter().filter(|endpoint| !endpoint.problem.is_empty());
         let texts: Vec<_> =
@@ -375,10 +400,5 @@ mod tests {
             };
             assert_eq!((warns(limit), warns(limit + 2)), (false, true), "{interval:?} {upload:?}");
         }
-    }
-
-    #[test]
-    fn a_disk_that_cannot_be_examined_is_reported() {
-        assert!(filling_disk(&wire::NodeStatusReply::default()).is_some());
     }
 }

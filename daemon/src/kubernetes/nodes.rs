@@ -159,12 +159,13 @@ async fn reconcile(
         kept["status"]["conditions"] = node["status"]["conditions"].clone();
         nodes.push(kept);
     };
-    client.list(PATH, keep).await?;
+    client.list(PATH, keep).await.inspect_err(|_| status.set_has_listed_nodes(false))?;
     let cordoned = nodes.iter().filter(|node| node["spec"]["unschedulable"] == true);
     status.set_unschedulable(
         cordoned.filter_map(name_of).collect(),
         nodes.iter().filter_map(|node| name_of(node).zip(shortage(node))).collect(),
     );
+    status.set_has_listed_nodes(true);
     let state = group.catch_up().await?;
     let config = agreed::of_state(&state)?;
     let was_configured = |label: &str| {

@@ -21,7 +21,7 @@ pub(super) fn conditions(out: &mut MetricWriter<'_>, checks: &[wire::Check]) -> 
         let states = [
             ("passed", check.passed && !check.warning && !check.notice),
             ("failed", !check.passed && !check.unknown),
-            ("warning", check.warning),
+            ("warning", check.warning && !check.unknown),
             ("notice", check.notice),
             ("unknown", check.unknown),
         ];

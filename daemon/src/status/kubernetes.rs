@@ -85,6 +85,8 @@ pub struct KubernetesStatus {
     pub versions: BTreeMap<UnitName, Option<ProgramVersion>>,
     /// On a control-plane node: the holders of the disruption slot that must be drained.
     pub drains: DrainBlockers,
+    /// On a control-plane node: the last listing of the Nodes has succeeded.
+    pub has_listed_nodes: bool,
     /// On a control-plane node: the Nodes that are cordoned.
     pub cordoned: BTreeSet<NodeName>,
     /// On a control-plane node: the Nodes that are under pressure, and what each lacks.
@@ -260,6 +262,10 @@ impl StatusWriter {
 
     pub fn set_charts(&self, charts: PartStatus) {
         self.set(|node| &mut node.kubernetes.charts, Some(charts));
+    }
+
+    pub fn set_has_listed_nodes(&self, has_listed: bool) {
+        self.set(|node| &mut node.kubernetes.has_listed_nodes, has_listed);
     }
 
     pub fn set_unschedulable(

@@ -25,6 +25,8 @@ spec:
     required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [cp-1]}]}]}
 ";
 
+const NAMESPACE: &str = "cluster: {inlineManifests: [{name: a, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}]}";
+
 #[test]
 fn verify_finds_what_is_broken_and_leaves_nothing() {
     exclusive_scenario("kubernetes-verify", |lab| {
@@ -44,7 +46,7 @@ fn verify_finds_what_is_broken_and_leaves_nothing() {
         kubectl.run("delete storageclass test")?.success()?;
         let lacks_image = verify(&cluster, &kubectl, "missing:1")?;
         ensure!(
-            lacks_image["pods"] == "failed" && lacks_image["dns"] == "skipped",
+            lacks_image["pods"] == "failed" && lacks_image["dns"] == "unknown",
             "{lacks_image}"
         );
 
@@ -61,6 +63,44 @@ fn verify_finds_what_is_broken_and_leaves_nothing() {
     });
 }
 
+/// The bugs: `health` left out its checks of add-ons, and `verify` printed no report.
+#[test]
+fn without_the_api_server_health_and_verify_name_what_they_have_not_seen() {
+    exclusive_scenario("kubernetes-unknown", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
+        cluster.start_all()?;
+        until_ready(&cluster)?;
+        configure(&cluster, NAMESPACE)?;
+        let ids = |health: &Value, result: &str| -> Vec<String> {
+            let checks = health["checks"].as_array().into_iter().flatten();
+            let checks = checks.filter(|check| result.is_empty() || check["result"] == result);
+            checks.map(|check| check["id"].to_string().replace('"', "")).collect()
+        };
+        let sound = cluster.run("health --wait -o json")?.json()?;
+        ensure!(ids(&sound, "unknown").is_empty(), "{sound}");
+        // Nothing may be unknown by chance.
+        for _ in 0..10 {
+            cluster.run("health")?.success()?;
+        }
+        cluster.run("service stop kube-apiserver -n cp-1 --yes")?.success()?;
+
+        let health: Value = serde_json::from_str(&cluster.run("health -o json")?.out)?;
+        ensure!(ids(&health, "") == ids(&sound, ""), "a check is left out: {health}");
+        let unknown = ids(&health, "unknown");
+        for id in ["pod-starts", "addon-workloads", "api-services"] {
+            ensure!(unknown.iter().any(|other| other == id), "{id}: {health}");
+        }
+        let output = cluster.run("verify -o json")?;
+        let report: Value =
+            serde_json::from_str(&output.out).with_context(|| format!("{output:?}"))?;
+        let results =
+            ["health", "backup", "pods", "dns"].map(|test| &report["tests"][test]["result"]);
+        ensure!(results == ["failed", "ok", "unknown", "unknown"], "{report}");
+        ensure!(output.code == Some(3) && !output.err.contains("--no-wait"), "{output:?}");
+        Ok(())
+    });
+}
+
 /// Returns the results other than `ok`.
 fn verify(cluster: &LabCluster, kubectl: &Kubectl, image: &str) -> Result<Value> {
     let output = cluster.run(&format!("verify -o json --image muster.internal/{image}"))?;
@@ -68,7 +108,7 @@ fn verify(cluster: &LabCluster, kubectl: &Kubectl, image: &str) -> Result<Value>
     let tests = report["tests"].as_object().context("no tests")?.iter();
     let results = tests.map(|(name, test)| (name.clone(), test["result"].clone()));
     let results: serde_json::Map<_, _> = results.filter(|(_, result)| result != "ok").collect();
-    let code = if results.values().any(|result| result == "failed") { 3 } else { 0 };
+    let code = if results.values().any(|result| result != "skipped") { 3 } else { 0 };
     ensure!(output.code == Some(code), "{output:?}");
     ensure!(!kubectl.run("get namespaces")?.success()?.contains("muster-verify"));
     Ok(results.into())

@@ -122,3 +122,22 @@ fn without_a_majority_the_advice_is_a_recovery() {
     let prose = StatusView::of(cluster, vec![(String::new(), gone)], Vec::new()).prose();
     assert!(prose.ends_with("musterctl recover") && !prose.contains("remove"), "{prose}");
 }
+
+/// The bug: the advice was to remove the node with the only copy of acknowledged writes.
+#[test]
+fn a_node_that_has_stopped_itself_is_not_proposed_for_removal_or_recovery() {
+    let step = |stop_reason: &str, is_stale| {
+        let node = NodeStatusReply {
+            name: "cp-2".to_owned(),
+            unreachable: "no answer".to_owned(),
+            stop_reason: stop_reason.to_owned(),
+            ..NodeStatusReply::default()
+        };
+        NodeView::from(node).next_step(is_stale).unwrap()
+    };
+    for is_stale in [false, true] {
+        let known = step("it has newer data", is_stale);
+        assert!(!known.contains("remove") && !known.contains("recover"), "{known}");
+        assert!(step("", is_stale).starts_with("try: read the log on cp-2"));
+    }
+}

@@ -14,7 +14,7 @@ use self::checks::Workload;
 use self::namespace::TestNamespace;
 use self::report::{Check, Report};
 use super::etcd::test_snapshot;
-use super::failure::{CommandError, CommandFailure, ExitCode};
+use super::failure::{CommandError, CommandFailure, ExitCode, summary};
 use super::health::HealthView;
 use super::kubeconfig::{self, KubernetesApi};
 use crate::client::ApiClient;
@@ -27,7 +27,7 @@ const IMAGE: &str = "registry.k8s.io/e2e-test-images/busybox:1.36.1-1";
 /// Default limit of each wait; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Test the cluster with real pods, in a namespace that is removed afterwards; exit code 3 if a test fails
+/// Test the cluster with real pods, in a namespace that is removed afterwards; exit code 3 if a test fails or cannot run
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl verify\n  \
@@ -47,7 +47,9 @@ pub(crate) struct Verify {
 
 #[derive(Debug, thiserror::Error)]
 enum VerifyError {
-    #[error("not verified: {0} failed\ntry: `musterctl debug bundle` collects the logs for a bug")]
+    #[error(
+        "not verified: {0}\ntry: `musterctl status`; `musterctl debug bundle` collects the logs for a bug"
+    )]
     Failed(String),
     #[error("interrupted by {0}")]
     Interrupted(&'static str),
@@ -62,6 +64,14 @@ impl CommandError for VerifyError {
     }
 }
 
+fn judge_health(health: &HealthView) -> Result<String, String> {
+    match health.unknown_checks().as_slice() {
+        _ if !health.healthy => Err(health.failed_checks()),
+        [] => Ok(String::new()),
+        unknown => Ok(format!("except {}, which could not run", unknown.join(", "))),
+    }
+}
+
 impl Verify {
     pub(crate) async fn run(
         self,
@@ -69,19 +79,53 @@ impl Verify {
         timeout: Option<Duration>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let members = api.list_members().await?.members;
-        let mut report = Report::new(&members, &self.skip);
-        let health = HealthView::from(api.check_health().await?);
-        let verdict = if health.healthy { Ok(String::new()) } else { Err(health.failed_checks()) };
-        report.record(Check::Health, verdict);
+        let mut report = Report::new(&self.skip);
+        let mut signals = TerminationSignals::install();
+        let connected = tokio::select! {
+            connected = Box::pin(self.test_outside(api, &mut report)) => connected,
+            signal = signals.next() => Err(VerifyError::Interrupted(signal).into()),
+        };
+        let outcome = match connected {
+            Ok(Some(kubernetes)) => {
+                let tested =
+                    self.test_inside(&kubernetes, timeout, &mut signals, &mut report).await;
+                tested.map_err(CommandFailure::from)
+            }
+            other => other.map(drop),
+        };
+        if let Err(error) = &outcome {
+            report.abandon(&summary(error));
+        }
+        out.show_before_verdict(&report)?;
+        outcome?;
+        Ok(report.shortfall().map_or(Ok(()), |tests| Err(VerifyError::Failed(tests)))?)
+    }
+
+    /// Runs the tests that need only Muster. Returns the API of Kubernetes, if this machine can use it.
+    async fn test_outside(
+        &self,
+        api: &mut ApiClient,
+        report: &mut Report,
+    ) -> Result<Option<KubernetesApi>, CommandFailure> {
+        report.add_members(&api.list_members().await?.members);
+        if report.wants(Check::Health) {
+            match api.check_health().await {
+                Ok(reply) => report.record(Check::Health, judge_health(&reply.into())),
+                Err(error) => report.miss(Check::Health, &summary(&error)),
+            }
+        }
         if report.wants(Check::Backup) {
             report.record(Check::Backup, test_snapshot(api).await.map_err(|error| chain(&*error)));
         }
-        let kubernetes = kubeconfig::connect(api, self.server.clone()).await?;
-        let outcome = self.test_inside(&kubernetes, timeout, &mut report).await;
-        out.show_before_verdict(&report)?;
-        outcome?;
-        Ok(report.failed().map_or(Ok(()), |failed| Err(VerifyError::Failed(failed)))?)
+        match kubeconfig::connect(api, self.server.clone()).await {
+            Ok(kubernetes) => Ok(Some(kubernetes)),
+            // Its advice is about the options of `kubeconfig`.
+            Err(error) if error.exit_code() == ExitCode::NotReady => {
+                report.abandon(&summary(&error));
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Runs the tests that need pods. Removes their namespace also after a signal; a second one ends the wait for that.
@@ -89,9 +133,9 @@ impl Verify {
         &self,
         api: &KubernetesApi,
         timeout: Option<Duration>,
+        signals: &mut TerminationSignals,
         report: &mut Report,
     ) -> Result<(), VerifyError> {
-        let mut signals = TerminationSignals::install();
         let namespace = TestNamespace::new(api, timeout.unwrap_or(WAIT_TIMEOUT));
         let workload = Workload { namespace: &namespace, image: &self.image };
         let outcome = tokio::select! {

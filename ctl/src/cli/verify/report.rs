@@ -10,6 +10,9 @@ use serde_json::Value;
 use super::objects::text;
 use crate::output::{Render, table};
 
+/// The detail of a test until it has a result, or a reason why it has none.
+const NOT_REACHED: &str = "not reached";
+
 /// One test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -50,6 +53,9 @@ impl Check {
 enum TestResult {
     Ok,
     Failed,
+    /// It could not run.
+    Unknown,
+    /// The operator has left it out, or it does not apply.
     Skipped,
 }
 
@@ -77,23 +83,29 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Every test counts as skipped until it has a result.
-    pub(super) fn new(members: &[Member], skipped: &[Check]) -> Self {
-        let nodes = members.iter().map(|member| {
-            let versions =
-                NodeVersions { muster: member.version.clone(), ..NodeVersions::default() };
-            (member.name.clone(), versions)
-        });
+    /// Every test is unknown until it has a result.
+    pub(super) fn new(skipped: &[Check]) -> Self {
         let mut report = Self {
             musterctl: env!("CARGO_PKG_VERSION"),
-            nodes: nodes.collect(),
+            nodes: BTreeMap::new(),
             tests: BTreeMap::new(),
             skipped: skipped.to_vec(),
         };
-        for check in Check::value_variants() {
-            report.skip(*check, if skipped.contains(check) { "--skip" } else { "not reached" });
+        // `--skip` does not take the first two, so they are no values of clap.
+        for check in [Check::Pods, Check::Cleanup].iter().chain(Check::value_variants()) {
+            if skipped.contains(check) {
+                report.skip(*check, "--skip");
+            } else {
+                report.miss(*check, NOT_REACHED);
+            }
         }
         report
+    }
+
+    pub(super) fn add_members(&mut self, members: &[Member]) {
+        for member in members {
+            self.nodes.entry(member.name.clone()).or_default().muster.clone_from(&member.version);
+        }
     }
 
     pub(super) fn add_node(&mut self, node: &Value) {
@@ -123,11 +135,28 @@ impl Report {
         self.tests.insert(check, Outcome { result: TestResult::Skipped, detail: why.to_owned() });
     }
 
-    /// Lists the failed tests, if there are any.
-    pub(super) fn failed(&self) -> Option<String> {
-        let failed = self.tests.iter().filter(|(_, test)| test.result == TestResult::Failed);
-        let names: Vec<_> = failed.map(|(check, _)| check.name()).collect();
-        (!names.is_empty()).then(|| names.join(", "))
+    /// Records why a test could not run.
+    pub(super) fn miss(&mut self, check: Check, why: &str) {
+        self.tests.insert(check, Outcome { result: TestResult::Unknown, detail: why.to_owned() });
+    }
+
+    /// Gives the reason to every test that has not been reached.
+    pub(super) fn abandon(&mut self, why: &str) {
+        for test in self.tests.values_mut().filter(|test| test.detail == NOT_REACHED) {
+            why.clone_into(&mut test.detail);
+        }
+    }
+
+    /// Lists the tests that have failed or could not run, if there are any.
+    pub(super) fn shortfall(&self) -> Option<String> {
+        let list = |(result, verb)| {
+            let tests = self.tests.iter().filter(|(_, test)| test.result == result);
+            let names: Vec<_> = tests.map(|(check, _)| check.name()).collect();
+            (!names.is_empty()).then(|| format!("{} {verb}", names.join(", ")))
+        };
+        let kinds = [(TestResult::Failed, "failed"), (TestResult::Unknown, "could not run")];
+        let lists: Vec<_> = kinds.into_iter().filter_map(list).collect();
+        (!lists.is_empty()).then(|| lists.join("; "))
     }
 }
 
@@ -140,6 +169,7 @@ impl Render for Report {
             let result = match result {
                 TestResult::Ok => "ok",
                 TestResult::Failed => "FAILED",
+                TestResult::Unknown => "UNKNOWN",
                 TestResult::Skipped => "skipped",
             };
             [check.name(), result, detail].map(str::to_owned)

@@ -1,63 +1,98 @@
 //! Gathers the inputs of the conditions about add-ons, among them another pod network.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use muster_kubernetes::api::addons;
+use muster_kubernetes::api::{KubernetesApiClient, addons};
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
+use muster_types::error::chain;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::OperatorContext;
+use super::context::CallContext;
 use crate::config::agreed;
+use crate::health::addons::are_configured;
 use crate::health::finding::Finding;
-use crate::health::inputs::AddonReports;
+use crate::health::inputs::{AddonReports, Probed};
 use crate::kubernetes::manifest_files;
 
-/// Time limit for the API, within that of the other probes.
-const API_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the API, if the caller waits that long. A busy API server must not make `health` fail.
+const API_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl OperatorContext {
-    pub(super) async fn addon_reports(&self, state: &ClusterState) -> AddonReports {
-        let workloads = async {
-            let (mut client, config) =
-                self.kubernetes_client().zip(agreed::of_state(state).ok())?;
-            let (charts, manifests) = (config.charts(), config.manifests());
-            (!charts.is_empty() || !manifests.is_empty()).then_some(())?;
-            let uploads = self.participant.releases.store().clone();
-            let objects =
-                spawn_blocking(move || manifest_files::names(&manifests, &uploads)).await.ok()?;
-            addons::unready_workloads(&mut client, &charts, &objects).await.ok()
+    pub(super) async fn addon_reports(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+    ) -> AddonReports {
+        let apis = async {
+            addons::unavailable_apis(&mut self.local_api()?).await.map_err(|error| failed(&error))
         };
-        let apis = async { addons::unavailable_apis(&mut self.kubernetes_client()?).await.ok() };
         let stuck_nodes = async {
-            addons::stuck_nodes(&mut self.kubernetes_client()?, self.group.deadline_time())
-                .await
-                .ok()
+            let now = self.group.deadline_time();
+            addons::stuck_nodes(&mut self.local_api()?, now).await.map_err(|error| failed(&error))
         };
-        let (workloads, apis, stuck_nodes) =
-            tokio::join!(within(workloads), within(apis), within(stuck_nodes));
-        AddonReports { workloads, apis, stuck_nodes }
+        let (limit, is_late) = (caller.shorten(API_TIMEOUT), AtomicBool::new(false));
+        let (workloads, apis, stuck_nodes) = tokio::join!(
+            within(limit, &is_late, Box::pin(self.unready_workloads(state))),
+            within(limit, &is_late, Box::pin(apis)),
+            within(limit, &is_late, Box::pin(stuck_nodes))
+        );
+        AddonReports { workloads, apis, stuck_nodes, is_late: is_late.into_inner() }
     }
 
-    /// Returns `None` with the built-in pod network, and with one that gives nodes no address.
+    async fn unready_workloads(&self, state: &ClusterState) -> Result<Vec<String>, String> {
+        if !are_configured(state) {
+            return Ok(Vec::new());
+        }
+        let (mut client, config) = (self.local_api()?, agreed::of_state(state)?);
+        let (charts, manifests) = (config.charts(), config.manifests());
+        let uploads = self.participant.releases.store().clone();
+        let objects = spawn_blocking(move || manifest_files::names(&manifests, &uploads)).await;
+        let objects = objects.map_err(|error| format!("cannot read the manifests: {error}"))?;
+        let lines = addons::unready_workloads(&mut client, &charts, &objects).await;
+        lines.map_err(|error| failed(&error))
+    }
+
+    fn local_api(&self) -> Result<KubernetesApiClient, String> {
+        self.kubernetes_client().ok_or_else(|| format!("{} runs no API server", self.node.name))
+    }
+
+    /// Probes a pod network that is not Muster's. The error is the reason why this node cannot.
     pub(super) async fn probe_other_network(
         &self,
         nodes: &[wire::NodeStatusReply],
-    ) -> Option<Vec<Finding>> {
-        let paths = self.node.status.get(|node| node.kubernetes.paths.clone())?;
+    ) -> Result<Vec<Finding>, String> {
+        let me = &self.node.name;
+        let paths = self.node.status.get(|node| node.kubernetes.paths.clone());
+        let paths = paths.ok_or_else(|| format!("{me} has no routes for pods yet"))?;
         let ready = nodes.iter().filter(|node| node.ready);
         let targets = ready
             .filter_map(|node| Some((node.name.clone(), node.pod_network_address.parse().ok()?)));
-        let broken = Box::pin(paths.probe_other_network(targets.collect())).await?;
+        let broken = Box::pin(paths.probe_other_network(targets.collect())).await;
+        let broken = broken.map_err(|error| format!("{me} has sent no probes: {error}"))?;
         let finding = |(node, why): (String, String)| {
-            Finding::on(&node, format!("from {} to {node}: {why}", self.node.name))
+            Finding::on(&node, format!("from {me} to {node}: {why}"))
         };
-        Some(broken.into_iter().map(finding).collect())
+        Ok(broken.into_iter().map(finding).collect())
     }
 }
 
-fn within<T>(asked: impl Future<Output = Option<T>>) -> impl Future<Output = Option<T>> {
-    let asked = Box::pin(asked);
-    async { timeout(API_TIMEOUT, asked).await.ok().flatten() }
+fn failed(error: &dyn std::error::Error) -> String {
+    format!("cannot ask the API of Kubernetes: {}", chain(error))
+}
+
+/// Sets `is_late` if the API does not answer within `limit`.
+async fn within<T>(
+    limit: Duration,
+    is_late: &AtomicBool,
+    asked: impl Future<Output = Result<T, String>>,
+) -> Probed<T> {
+    let answer = timeout(limit, asked).await.unwrap_or_else(|_| {
+        is_late.store(true, Ordering::Relaxed);
+        Err(format!("the API of Kubernetes did not answer within {limit:.1?}"))
+    });
+    answer.into()
 }

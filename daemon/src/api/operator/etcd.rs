@@ -34,7 +34,10 @@ const MAX_TTL: Duration = Duration::from_hours(24 * 30);
 const DEFAULT_TTL: Duration = Duration::from_hours(1);
 
 /// Time for which `health` waits for a comparison of the data. A later call gets the result of a longer one.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same if an operator has asked for a comparison at any size.
+const LARGE_COMPARISON_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl OperatorContext {
     fn etcd(&self, state: &ClusterState) -> Result<EtcdClient, Status> {
@@ -104,24 +107,25 @@ impl OperatorContext {
         join_all(asked).await.into_iter().flatten().flatten().collect()
     }
 
-    /// Returns the differences among the data of the voters. Asks those that have answered in `members`.
-    pub(super) async fn differing_etcd_data(
+    /// Compares the data of the voters. Asks those that have answered in `members`.
+    pub(super) async fn compare_etcd_data(
         &self,
         caller: &CallContext,
         state: &ClusterState,
         members: &[wire::EtcdMemberStatus],
-    ) -> Option<Vec<crate::etcd::comparison::DataDifference>> {
-        let (mut voters, mut answering) = (BTreeMap::new(), Vec::new());
+        any_size: bool,
+    ) -> crate::etcd::comparison::DataComparison {
+        let (mut voters, mut answering) = (BTreeMap::new(), BTreeMap::new());
         for (node, record) in state.etcd().nodes() {
             let EtcdMemberPhase::Voter { member_id } = record.phase else { continue };
             let name = self.name(node);
             if members.iter().any(|member| member.node == name && member.unreachable.is_empty()) {
-                answering.push(node);
+                answering.extend(self.etcd_of(state, node).map(|client| (member_id, client)));
             }
             voters.insert(member_id, name);
         }
-        let clients = || answering.iter().flat_map(|node| self.etcd_of(state, node)).collect();
-        self.etcd_comparison.findings(&voters, clients, caller.shorten(COMPARISON_TIMEOUT)).await
+        let limit = if any_size { LARGE_COMPARISON_TIMEOUT } else { COMPARISON_TIMEOUT };
+        self.etcd_comparison.result(&voters, answering, any_size, caller.shorten(limit)).await
     }
 
     async fn one_list(

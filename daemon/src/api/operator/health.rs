@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use muster_messages::operator as wire;
+use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::rollout::{Rollout, RolloutObservation, RolloutPhase};
 use muster_state::{ClusterState, QuorumEvidence, failure_tolerance};
 use muster_types::NodeId;
@@ -18,6 +18,7 @@ use super::forward::NODE_TIMEOUT;
 use crate::health::inputs::{HealthInputs, HealthProbes, InputCost};
 use crate::health::{conditions, local_inputs};
 use crate::pki::etcd_clients as clients;
+use crate::process::clock::cluster_now;
 use crate::rollout::observer::{RolloutObserver, relevant};
 use crate::rollout::{convergence, gates};
 
@@ -31,57 +32,76 @@ const ETCD_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_ASKED_BEHIND: usize = 4;
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The sizes at which a check may hash the members of etcd, which pauses each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EtcdHashing {
+    Never,
+    IfSmall,
+    AnySize,
+}
+
 impl OperatorContext {
     pub(super) async fn health(
         &self,
         caller: &CallContext,
-        _: wire::HealthRequest,
+        request: wire::HealthRequest,
     ) -> Result<wire::HealthReply, Status> {
-        Ok(Box::pin(self.evaluate_health(caller, true)).await)
+        if !request.compare_large_etcd {
+            return Ok(Box::pin(self.evaluate_health(caller, EtcdHashing::IfSmall)).await);
+        }
+        let state = self.group.state();
+        let now = cluster_now(&state);
+        if state.authorize(&caller.key, OperatorMethod::EtcdDefrag, None, now).is_err() {
+            return Err(Status::permission_denied(
+                "--compare-etcd pauses the members of etcd, so it needs a role that may defragment them; \
+                 ask an admin",
+            ));
+        }
+        Ok(Box::pin(self.evaluate_health(caller, EtcdHashing::AnySize)).await)
     }
 
-    /// `compares_data`: the members of etcd may be hashed, which pauses each.
     pub(super) async fn evaluate_health(
         &self,
         caller: &CallContext,
-        compares_data: bool,
+        hashing: EtcdHashing,
     ) -> wire::HealthReply {
         let current = self.group.catch_up_within(READ_TIMEOUT).await;
         let state = current.as_ref().map_or_else(|_| self.group.state(), std::sync::Arc::clone);
-        let (mut inputs, probes, evidence) = tokio::join!(
-            Box::pin(self.status_inputs(caller, &state, NODE_TIMEOUT)),
+        let after_statuses = async {
+            let inputs = self.status_inputs(caller, &state, NODE_TIMEOUT).await;
+            let members = inputs.etcd.as_deref().unwrap_or_default();
+            let data = async {
+                if hashing == EtcdHashing::Never {
+                    return Err("the members were not compared".to_owned());
+                }
+                let any_size = hashing == EtcdHashing::AnySize;
+                Ok(self.compare_etcd_data(caller, &state, members, any_size).await)
+            };
+            let (data, other_network) = tokio::join!(data, self.probe_other_network(&inputs.nodes));
+            (inputs, data.into(), other_network.into())
+        };
+        let ((mut inputs, data, other_network), probes, evidence) = tokio::join!(
+            Box::pin(after_statuses),
             Box::pin(self.probes(caller, &state)),
             self.group.quorum_evidence_within(READ_TIMEOUT)
         );
         inputs.leaderless = current.err().map(|error| error.to_string());
+        inputs.probes = HealthProbes { data, other_network, ..probes };
         let members = inputs.etcd.as_deref().unwrap_or_default();
-        let mut differences = None;
-        if compares_data {
-            let found = Box::pin(self.differing_etcd_data(caller, &state, members)).await;
-            differences = found.map(|all| {
-                all.into_iter()
-                    .map(|one| crate::health::finding::Finding::on(&one.member, one.text))
-                    .collect()
-            });
-        }
-        let other_network = self.probe_other_network(&inputs.nodes).await;
-        let closed_gates =
-            match state.rollout().filter(|rollout| rollout.phase == RolloutPhase::Running) {
-                Some(rollout) => Box::pin(gates::closed(&state, rollout, &self.node.status)).await,
-                None => Vec::new(),
-            };
-        inputs.probes = HealthProbes { differences, closed_gates, other_network, ..probes };
         let answers = |name: String| {
             members.iter().any(|member| member.node == name && member.unreachable.is_empty())
         };
         let etcd_silent =
             state.control_plane_ids().into_iter().filter(|id| !answers(self.name(id))).collect();
         let evidence = evidence.map(|evidence| QuorumEvidence { etcd_silent, ..evidence });
-        // Without a leader there is no evidence, and a check has failed.
-        let tolerance = evidence.ok().map(|evidence| failure_tolerance(&state, &evidence, None));
-        let checks = conditions::evaluate(&inputs, InputCost::Probes);
-        let incomplete = inputs.nodes.iter().any(|node| node.unreachable == NOT_ASKED);
-        wire::HealthReply { checks, failure_tolerance: tolerance, incomplete }
+        let tolerance = evidence.map(|evidence| failure_tolerance(&state, &evidence, None));
+        let mut checks = conditions::evaluate(&inputs, InputCost::Probes);
+        if let Err(error) = &tolerance {
+            checks.push(conditions::unknown_tolerance(error.to_string()));
+        }
+        let incomplete = inputs.probes.addons.is_late
+            || inputs.nodes.iter().any(|node| node.unreachable == NOT_ASKED);
+        wire::HealthReply { checks, failure_tolerance: tolerance.ok(), incomplete }
     }
 
     /// Returns the conditions of a rollout or of a plan, and completes the `reasons` for which it waits.
@@ -103,7 +123,9 @@ impl OperatorContext {
             }
         }
         if rollout.phase == RolloutPhase::Running && rollout.disrupted().next().is_none() {
-            reasons.extend(Box::pin(gates::closed(state, rollout, &self.node.status)).await);
+            let closed = Box::pin(gates::closed(state, rollout, &self.node.status)).await;
+            reasons.extend(closed.clone());
+            inputs.probes.closed_gates = closed;
         }
         conditions::explain_rollout(&inputs, reasons)
     }
@@ -162,25 +184,35 @@ impl OperatorContext {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Returns the inputs of [`InputCost::Probes`], without the comparison of etcd's data.
+    /// Returns the inputs of [`InputCost::Probes`] that need no status of another node.
     async fn probes(&self, caller: &CallContext, state: &ClusterState) -> HealthProbes {
-        let (ports, workers, listed, member_lists, alarms, addons) = tokio::join!(
-            self.port_probes(&caller.key),
-            self.worker_probes(&caller.key),
+        let closed_gates = async {
+            match state.rollout().filter(|rollout| rollout.phase == RolloutPhase::Running) {
+                Some(rollout) => gates::closed(state, rollout, &self.node.status).await,
+                None => Vec::new(),
+            }
+        };
+        let (ports, workers, listed, member_lists, alarms, addons, closed_gates) = tokio::join!(
+            self.probes_of(caller, state.control_plane_ids().into_iter().collect()),
+            self.probes_of(caller, self.probing_workers(state)),
             within(ETCD_TIMEOUT, self.etcd_members(caller, wire::EtcdMembersRequest {})),
             Box::pin(self.etcd_member_lists(state, ETCD_TIMEOUT)),
             within(ETCD_TIMEOUT, self.alarms()),
-            Box::pin(self.addon_reports(state)),
+            Box::pin(self.addon_reports(caller, state)),
+            Box::pin(closed_gates),
         );
-        let listed = listed.ok().map(|reply| reply.members);
-        let alarms = Some(alarms.map(|reply| reply.alarms));
+        let ((ports, mut silent), (workers, silent_workers)) = (ports, workers);
+        silent.extend(silent_workers);
+        silent.sort();
         HealthProbes {
             ports,
             workers,
-            listed,
+            silent,
+            listed: listed.map(|reply| reply.members).into(),
             member_lists,
-            alarms,
+            alarms: alarms.map(|reply| reply.alarms).into(),
             addons,
+            closed_gates,
             ..HealthProbes::default()
         }
     }

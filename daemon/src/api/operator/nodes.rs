@@ -5,11 +5,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use muster_gossip::LivenessState;
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_types::{NodeId, OperatorKey};
+use muster_state::ClusterState;
+use muster_types::NodeId;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
+use super::forward::NODE_TIMEOUT;
 use crate::health::blocked_ports::probing_workers;
 use crate::health::conditions;
 use crate::health::inputs::InputCost;
@@ -18,6 +20,9 @@ use muster_state::rollout::RolloutPhase;
 use muster_state::view::feature_levels;
 
 use crate::process::version::VERSION;
+
+/// Time limit for a node that is alive to answer with its probes, which take up to two seconds.
+const PROBES_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl OperatorContext {
     pub(super) async fn version(
@@ -73,9 +78,10 @@ impl OperatorContext {
             let name = member.name.to_string();
             match answer {
                 // Checks look up a node's role by its name, so it must not claim another.
-                Ok(status) => wire::NodeStatusReply { name, ..status },
+                Ok(status) => wire::NodeStatusReply { name, stop_reason: String::new(), ..status },
                 Err(status) => wire::NodeStatusReply {
                     name,
+                    stop_reason: state.stop_reason(&member.id).unwrap_or_default().to_owned(),
                     unreachable: status.message().to_owned(),
                     ..Default::default()
                 },
@@ -113,37 +119,41 @@ impl OperatorContext {
         Ok(status)
     }
 
-    /// Returns the statuses of the control-plane nodes that answer, each with its probes of the
-    /// others' ports.
-    pub(super) async fn port_probes(&self, caller: &OperatorKey) -> Vec<wire::NodeStatusReply> {
-        let request = wire::NodeStatusRequest { probe_ports: true };
-        let nodes = self.group.state().control_plane_ids();
-        let asked = nodes
-            .into_iter()
-            .map(|node| self.call_node(caller, node, OperatorMethod::NodeStatus, &request));
-        join_all(asked).await.into_iter().flatten().collect()
+    /// Returns the workers that probe for one check.
+    pub(super) fn probing_workers(&self, state: &ClusterState) -> Vec<NodeId> {
+        let all = state.members().filter(|m| !m.is_control_plane()).map(|m| m.id).collect();
+        probing_workers(all, rand::random(), |worker| self.is_alive(worker))
     }
 
-    /// Returns the statuses of some workers, each with its probes of the control plane's ports.
-    pub(super) async fn worker_probes(&self, caller: &OperatorKey) -> Vec<wire::NodeStatusReply> {
+    fn is_alive(&self, node: &NodeId) -> bool {
+        *node == self.group.me()
+            || self.liveness().get(node).is_some_and(|seen| seen.state == LivenessState::Alive)
+    }
+
+    /// Returns the statuses of those `nodes` that answer, each with its probes, and the names of the others.
+    pub(super) async fn probes_of(
+        &self,
+        caller: &CallContext,
+        nodes: Vec<NodeId>,
+    ) -> (Vec<wire::NodeStatusReply>, Vec<String>) {
         let request = wire::NodeStatusRequest { probe_ports: true };
-        let state = self.group.state();
-        let all: Vec<NodeId> =
-            state.members().filter(|m| !m.is_control_plane()).map(|m| m.id).collect();
-        let liveness = self.liveness();
-        let workers = probing_workers(all, rand::random(), |worker| {
-            liveness.get(worker).is_some_and(|seen| seen.state == LivenessState::Alive)
-        });
+        let patience = caller.shorten(PROBES_TIMEOUT).max(NODE_TIMEOUT);
         let mut asked = Vec::new();
-        for node in &workers {
-            asked.push(self.call_node(caller, *node, OperatorMethod::NodeStatus, &request));
+        for node in &nodes {
+            let limit = if self.is_alive(node) { patience } else { NODE_TIMEOUT };
+            let call = (OperatorMethod::NodeStatus, &request);
+            asked.push(self.call_node_within(limit, &caller.key, *node, call));
         }
-        let replies: Vec<Result<wire::NodeStatusReply, Status>> = join_all(asked).await;
-        // A worker must not claim the name of another node.
-        let named = workers.iter().zip(replies).filter_map(|(node, reply)| {
-            Some(wire::NodeStatusReply { name: self.name(node), ..reply.ok()? })
-        });
-        named.collect()
+        let (mut statuses, mut silent) = (Vec::new(), Vec::new());
+        for (node, reply) in nodes.iter().zip(join_all(asked).await) {
+            // A node must not claim the name of another one.
+            let name = self.name(node);
+            match reply {
+                Ok(status) => statuses.push(wire::NodeStatusReply { name, ..status }),
+                Err(_) => silent.push(name),
+            }
+        }
+        (statuses, silent)
     }
 
     /// Returns the authorities, and the certificates of every node that answers.

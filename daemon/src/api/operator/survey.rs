@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::OperatorContext;
 use super::context::CallContext;
+use super::health::EtcdHashing;
 use crate::status::{NodeStatus, StatusWriter};
 
 const INTERVAL: Duration = Duration::from_mins(1);
@@ -35,12 +36,13 @@ pub async fn run(context: Arc<OperatorContext>, status: StatusWriter, stop: Canc
             }
             let caller = CallContext::of_cluster(AuditActor::Cluster, TIMEOUT);
             let compares = round == 0 && context.group.is_leader();
-            let mut checks = context.evaluate_health(&caller, compares).await.checks;
+            let hashing = if compares { EtcdHashing::IfSmall } else { EtcdHashing::Never };
+            let mut checks = context.evaluate_health(&caller, hashing).await.checks;
+            let latest = checks.extract_if(.., |check| check.id == ETCD_DATA).last();
             if round == 0 {
-                comparison = checks.iter().find(|check| check.id == ETCD_DATA).cloned();
-            } else {
-                checks.extend(comparison.clone());
+                comparison = latest.filter(|_| compares);
             }
+            checks.extend(comparison.clone());
             status.set_surveyed(checks);
             sleep(INTERVAL).await;
         }

@@ -48,7 +48,7 @@ fn obstacle(node: &wire::NodeStatusReply) -> Option<String> {
     let name = &node.name;
     match node.time_source() {
         TimeSource::Unspecified => {
-            Some(format!("{name} runs an older release; run `musterctl upgrade` first"))
+            Some(format!("{name} runs an older release; it needs `musterctl upgrade` first"))
         }
         _ if node.os.is_none() => Some(not_muster_os(name)),
         TimeSource::Ntp => Some(format!(

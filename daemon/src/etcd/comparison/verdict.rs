@@ -12,6 +12,8 @@ type Members = BTreeSet<EtcdMemberId>;
 pub(super) struct MemberSample {
     pub(super) id: EtcdMemberId,
     pub(super) version: String,
+    /// Bytes of its database that are in use.
+    pub(super) size: u64,
     pub(super) applied_index: u64,
     /// Its revision at that index.
     pub(super) revision: i64,
@@ -53,11 +55,11 @@ impl DataVerdict {
         self.equal = later.equal;
     }
 
-    /// Returns the findings about the present voters. `None` if no difference is known, and not all were compared.
-    pub(super) fn findings(
+    /// Returns the difference among the present voters, if one is known.
+    pub(super) fn difference(
         &self,
         voters: &BTreeMap<EtcdMemberId, String>,
-    ) -> Option<Vec<DataDifference>> {
+    ) -> Option<DataDifference> {
         let names = |side: &Members| -> BTreeSet<&str> {
             side.iter().filter_map(|id| Some(voters.get(id)?.as_str())).collect()
         };
@@ -65,19 +67,13 @@ impl DataVerdict {
         sides.sort_by_key(|side| (side.len(), side.first().copied()));
         let member = sides.iter().flatten().next().copied().unwrap_or_default().to_owned();
         let sides: Vec<_> = sides.into_iter().map(|s| Vec::from_iter(s).join(" and ")).collect();
-        match sides.split_first() {
-            Some((smallest, others)) if !others.is_empty() => Some(vec![DataDifference {
-                member,
-                text: format!(
-                    "the data of {smallest} differ from those of {}; save each side, let a right \
-                 member lead, then replace the wrong ones",
-                    others.join(", and from those of ")
-                ),
-            }]),
-            _ => {
-                (voters.len() > 1 && voters.keys().all(|id| self.equal.contains(id))).then(Vec::new)
-            }
-        }
+        let (smallest, others) = sides.split_first().filter(|(_, others)| !others.is_empty())?;
+        let text = format!(
+            "the data of {smallest} differ from those of {}; save each side, let a right member lead, then \
+             replace the wrong ones",
+            others.join(", and from those of ")
+        );
+        Some(DataDifference { member, text })
     }
 }
 
@@ -124,7 +120,7 @@ mod tests {
 
     fn sample(id: u64, hash: KeyValueHash) -> MemberSample {
         let (id, version) = (EtcdMemberId(id), "3.4.23".to_owned());
-        MemberSample { id, version, applied_index: 20, revision: 9, hash: Some(hash) }
+        MemberSample { id, version, size: 1, applied_index: 20, revision: 9, hash: Some(hash) }
     }
 
     /// Compares the second member with two sound ones.
@@ -133,8 +129,10 @@ mod tests {
     }
 
     fn shown(verdict: &DataVerdict, voters: &[u64]) -> Option<String> {
-        let voters = voters.iter().map(|id| (EtcdMemberId(*id), format!("cp-{id}"))).collect();
-        verdict.findings(&voters).map(|findings| findings.into_iter().map(|one| one.text).collect())
+        let voters: BTreeMap<_, _> =
+            voters.iter().map(|id| (EtcdMemberId(*id), format!("cp-{id}"))).collect();
+        let are_equal = || voters.keys().all(|id| verdict.equal.contains(id)).then(String::new);
+        verdict.difference(&voters).map(|one| one.text).or_else(are_equal)
     }
 
     fn names_the_second(verdict: &DataVerdict) -> bool {

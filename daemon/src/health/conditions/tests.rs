@@ -10,12 +10,14 @@ use muster_types::kubernetes::{API_SERVER, KUBELET, PROXY};
 use muster_types::{DurationMillis, LogIndex};
 
 use super::*;
+use crate::etcd::comparison::DataComparison;
 use crate::health::inputs::AddonReports;
 use crate::health::inputs::HealthProbes;
 use crate::process::version::VERSION;
 
 fn inputs(state: &ClusterState) -> HealthInputs<'_> {
-    HealthInputs { raft_voters: state.control_plane_ids(), ..HealthInputs::new(state, state.now()) }
+    let raft_voters = state.control_plane_ids();
+    HealthInputs { raft_voters, has_listed_nodes: true, ..HealthInputs::new(state, state.now()) }
 }
 
 fn all(inputs: &HealthInputs) -> Vec<wire::Check> {
@@ -172,7 +174,7 @@ fn a_missing_snapshot_is_a_notice_until_it_is_due() {
 fn a_condition_that_was_not_checked_is_unknown() {
     let state = TestReplica::with_etcd(3).state;
     let mut inputs = HealthInputs { leaderless: Some("no leader".to_owned()), ..inputs(&state) };
-    inputs.probes.alarms = Some(Err("no answer".to_owned()));
+    inputs.probes.alarms = Err("no answer".to_owned()).into();
     for id in ["etcd-alarms", "raft-voters", "raft-lag", "path-mtu"] {
         let check = one(&inputs, id);
         assert!(check.unknown && !check.passed && check.detail.starts_with("unknown: "), "{id}");
@@ -253,7 +255,9 @@ fn after_a_removal(replica: &TestReplica) -> ClusterState {
     replica
         .done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level, by: with::by(with::ADMIN) }));
     replica.run(with::remove(3));
-    let text = "cluster: {healing: {gracePeriod: 5m}, gitOps: {enabled: true}}".to_owned();
+    let text = "cluster: {healing: {gracePeriod: 5m}, gitOps: {enabled: true}, \
+                inlineManifests: [{name: a, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}]}"
+        .to_owned();
     let (files, message, by) =
         ([("a.yaml".to_owned(), text)].into(), String::new(), with::by(with::ADMIN));
     let apply = muster_state::command::ApplyConfig { files, base: None, trial: None, message, by };
@@ -273,6 +277,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         name: "node-1".to_owned(),
         version: VERSION.to_owned(),
         applied_index: index,
+        disk_commit_us: Some(1),
         resources: Some(wire::NodeResources {
             memory: size,
             disk: 10 << 30,
@@ -288,7 +293,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         ..Default::default()
     };
     let listed = |name: &str| HealthProbes {
-        listed: Some(vec![wire::EtcdMember { name: name.to_owned(), ..Default::default() }]),
+        listed: Ok(vec![wire::EtcdMember { name: name.to_owned(), ..Default::default() }]).into(),
         ..Default::default()
     };
     let sound = HealthInputs {
@@ -319,8 +324,9 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         ..node(1, 1 << 30)
     };
     let stuck = StuckNode { name: "node-1".to_owned(), reason: String::new(), runs_pods: true };
-    let [workloads, apis] = [(); 2].map(|()| Some(vec![String::new()]));
-    let addons = AddonReports { workloads, apis, stuck_nodes: Some(vec![stuck]) };
+    let [workloads, apis] = [(); 2].map(|()| Ok(vec![String::new()]).into());
+    let addons =
+        AddonReports { workloads, apis, stuck_nodes: Ok(vec![stuck]).into(), is_late: false };
     let unsound = HealthInputs {
         nodes: vec![old, node(5_000, 4 << 30)],
         etcd: Some(vec![member(1, 7 << 30, "3.4.23"), member(5_000, 1, "3.5.16")]),
@@ -391,4 +397,81 @@ fn a_worker_in_the_certificate_of_the_api_servers_is_reported() {
     let checks = all(&inputs(&replica.state));
     let check = checks.iter().find(|check| check.name.contains("suit Kubernetes")).unwrap();
     assert!(check.detail.starts_with("node-7: ") && !check.detail.contains("node-1"), "{check:?}");
+}
+
+/// Returns a cluster with Kubernetes, manifests, healing and a followed object.
+fn with_every_feature() -> ClusterState {
+    let mut replica = TestReplica::with_etcd(3);
+    replica.run(install(0, 1));
+    replica.done(enable_kubernetes("10.244.0.0/16", 1));
+    after_a_removal(&replica)
+}
+
+/// The bug: a condition passed, or was left out, if its input was missing.
+#[test]
+fn without_any_answer_no_condition_is_left_out_and_none_that_needs_a_call_passes() {
+    let state = with_every_feature();
+    let names = || state.members().map(|member| member.name.to_string());
+    let unreachable = || "no answer".to_owned();
+    let node = |name| wire::NodeStatusReply { name, unreachable: unreachable(), ..<_>::default() };
+    let member =
+        |node| wire::EtcdMemberStatus { node, unreachable: unreachable(), ..<_>::default() };
+    let checks = all(&HealthInputs {
+        nodes: names().map(node).collect(),
+        etcd: Some(names().map(member).collect()),
+        silent: state.control_plane_ids(),
+        probes: HealthProbes { silent: names().collect(), ..HealthProbes::default() },
+        ..inputs(&state)
+    });
+    let find = |id: &str| checks.iter().find(|check| check.id == id);
+    // The cluster has neither a release nor a rollout.
+    let rows =
+        CONDITIONS.iter().filter(|row| !["release-convergence", "rollout-gates"].contains(&row.id));
+    for row in rows {
+        let check = find(row.id).unwrap_or_else(|| panic!("{} is left out", row.id));
+        assert!(row.cost() == InputCost::Local || !check.detail.is_empty(), "{check:?}");
+        assert!(!check.next.contains(char::is_uppercase), "{check:?}");
+    }
+    for unit in UNITS {
+        assert!(find(&format!("{}-ready", unit.name)).unwrap().unknown, "{}", unit.name);
+    }
+}
+
+#[test]
+fn a_silent_worker_makes_only_the_conditions_about_all_nodes_unknown() {
+    let state = TestReplica::with_etcd(3).state;
+    let unreachable = "no answer".to_owned();
+    let worker = wire::NodeStatusReply { name: "worker".to_owned(), unreachable, ..<_>::default() };
+    let inputs = HealthInputs { nodes: vec![worker], ..inputs(&state) };
+    let clocks = one(&inputs, "clock-skew");
+    assert_eq!((clocks.unknown, clocks.passed, clocks.nodes), (true, false, vec!["worker".into()]));
+    assert!(one(&inputs, "raft-lag").passed);
+    let ids: Vec<_> = all(&inputs).into_iter().map(|check| check.id).collect();
+    assert!(!ids.iter().any(|id| id.starts_with("pod-") || id.starts_with("kube")), "{ids:?}");
+}
+
+#[test]
+fn a_node_that_cannot_measure_its_disk_or_send_its_probes_makes_that_unknown() {
+    let state = with_every_feature();
+    let kubelet = wire::Unit { name: KUBELET.to_owned(), ..Default::default() };
+    let node = wire::NodeStatusReply { ready: true, units: vec![kubelet], ..Default::default() };
+    let probes = HealthProbes { ports: vec![node.clone()], ..HealthProbes::default() };
+    let inputs = HealthInputs { nodes: vec![node], probes, ..inputs(&state) };
+    for id in ["disk-space", "machine-memory", "pod-traffic", "service-traffic", "dns-traffic"] {
+        assert!(one(&inputs, id).unknown, "{id}");
+    }
+}
+
+#[test]
+fn a_large_etcd_is_unknown_without_failing_and_a_comparison_without_result_fails() {
+    let state = TestReplica::with_etcd(3).state;
+    let check = |comparison| {
+        let probes = HealthProbes { data: Ok(comparison).into(), ..HealthProbes::default() };
+        let etcd = Some(vec![wire::EtcdMemberStatus::default()]);
+        let check = one(&HealthInputs { etcd, probes, ..inputs(&state) }, "etcd-data");
+        (check.unknown, check.passed)
+    };
+    assert_eq!(check(DataComparison::TooLarge { size: 2, limit: 1 }), (true, true));
+    assert_eq!(check(DataComparison::Incomplete("no hash")), (true, false));
+    assert_eq!(check(DataComparison::Equal { age: Duration::from_mins(1) }), (false, true));
 }

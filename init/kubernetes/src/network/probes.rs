@@ -70,6 +70,8 @@ pub struct BrokenPaths {
     pub pods: BTreeMap<String, String>,
     pub services: Option<String>,
     pub dns: Option<String>,
+    /// The reason why no probe has left the test pod.
+    pub unsent: Option<String>,
 }
 
 impl NetworkPaths {
@@ -93,6 +95,7 @@ impl NetworkPaths {
         let (from_pod, from_node) = tokio::join!(from_pod, self.probe_services(end));
         let from_pod = from_pod.unwrap_or_else(|error| BrokenPaths {
             services: Some(format!("nothing, because it cannot attach a test pod: {error}")),
+            unsent: Some(format!("it cannot attach a test pod: {error}")),
             ..BrokenPaths::default()
         });
         BrokenPaths { services: from_node.or(from_pod.services), ..from_pod }
@@ -102,14 +105,16 @@ impl NetworkPaths {
     pub async fn probe_other_network(
         &self,
         nodes: Vec<(String, IpAddr)>,
-    ) -> Option<BTreeMap<String, String>> {
-        let (source, end) = (self.other_address?, Instant::now() + TIME_LIMIT);
+    ) -> io::Result<BTreeMap<String, String>> {
+        let no_address = || io::Error::other("it has no address in the pod network");
+        let source = self.other_address.ok_or_else(no_address)?;
+        let end = Instant::now() + TIME_LIMIT;
         let nodes =
             nodes.into_iter().filter(|(_, to)| *to != source).sample(&mut rand::rng(), MAX_PEERS);
         let targets: Vec<_> = nodes.iter().map(|(_, to)| (*to, 0)).collect();
         let connections = join_all(nodes.iter().map(|(_, to)| reaches(source, *to, end)));
         let (answered, connected) = tokio::join!(ping(source, &targets, end), connections);
-        let replies = answered.ok()?.into_iter().zip(connected);
+        let replies = answered?.into_iter().zip(connected);
         let silent =
             nodes.into_iter().zip(replies).filter(|(_, replies)| *replies == (false, false));
         let why = |to| {
@@ -117,7 +122,7 @@ impl NetworkPaths {
                 "no reply from {to}; check the pods of the pod network, and its ports in the firewalls"
             )
         };
-        Some(silent.map(|((node, to), _)| (node, why(to))).collect())
+        Ok(silent.map(|((node, to), _)| (node, why(to))).collect())
     }
 
     /// Returns the address of this node's API server, if one runs.
@@ -139,7 +144,12 @@ impl NetworkPaths {
         let hint =
             "only from a pod; `musterd firewall` on the node prints the rules for its firewall";
         let services = services.or(api).map(|problem| format!("{problem} ({hint})"));
-        BrokenPaths { pods: pods.into_iter().rev().flatten().collect(), services, dns }
+        BrokenPaths {
+            pods: pods.into_iter().rev().flatten().collect(),
+            services,
+            dns,
+            unsent: None,
+        }
     }
 
     /// Sends a small and a large packet to the gateway addresses of other nodes.
