@@ -30,6 +30,8 @@ mod follow;
 mod get;
 mod health;
 mod help;
+#[cfg(test)]
+mod hint_check;
 mod image;
 mod init;
 mod key_file;

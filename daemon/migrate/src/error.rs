@@ -14,7 +14,7 @@ pub enum MigrationError {
     Write(#[from] muster_files::WriteError),
     #[error(
         "cannot convert {part}: {why}; if the other control-plane nodes are a majority, migrate them, \
-         run `musterctl node remove` for this node, and let it join with an empty state directory"
+         remove this node with `musterctl node remove`, and let it join with an empty state directory"
     )]
     Unreadable { part: String, why: String },
     #[error("cannot convert {part}")]

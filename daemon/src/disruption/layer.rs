@@ -141,7 +141,7 @@ pub(super) fn inherited(
     }
     if is_return && !leaves_layer {
         bail!(
-            "it no longer has the Muster of {}; use `musterctl upgrade --release VERSION --allow-downgrade`",
+            "it no longer has the Muster of {0}; use `musterctl upgrade --release {0} --allow-downgrade`",
             release.version
         );
     }

@@ -25,7 +25,7 @@ impl LeftReleases {
             return Ok(None);
         }
         let earlier = slots.release_before(&self.0)?;
-        Ok(Some(earlier.context("it has no record of the release before; use `musterctl upgrade --release VERSION --allow-downgrade`")?))
+        Ok(Some(earlier.context("it has no record of the release before; upgrade to one of `musterctl release list` with --allow-downgrade")?))
     }
 }
 

@@ -123,7 +123,7 @@ fn delete_data(args: &Args, state_dir: Option<&Path>) -> Result<Option<String>, 
     fs::remove_dir(parent(Path::new(DEFAULT_CONFIG))).ok();
     Ok(state_dir.map(|path| {
         format!(
-            "deleted the data in {}; if the cluster still lists this node, run `musterctl node remove`",
+            "deleted the data in {}; if the cluster still lists this node, it needs `musterctl node remove`",
             path.display()
         )
     }))

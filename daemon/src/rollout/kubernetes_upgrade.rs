@@ -46,7 +46,7 @@ pub(crate) fn complete_plan(
         {
             return Err(Status::failed_precondition(format!(
                 "the controllers of {name} may be newer than the API servers after the rollback; start that \
-                     node and select it, or remove it"
+                     node and select it; `musterctl status` has the next step if it is down"
             )));
         }
         if let RollbackOrder::Unready(name) = order {

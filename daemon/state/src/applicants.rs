@@ -95,8 +95,8 @@ impl ClusterState {
         Err(CommandRefusal::new(
             RefusalKind::AwaitsAdmin,
             format!(
-                "an admin can admit {} to the control plane once every founder has run; start {}, or use \
-                 `musterctl node remove`",
+                "an admin can admit {} to the control plane once every founder has run; start {}, and see \
+                 `musterctl status` if it stays down",
                 admit.name,
                 self.members_below(FeatureLevel::FIRST).join(", ")
             ),

@@ -232,7 +232,7 @@ pub fn unit_port_problems(role: Role, network: &ClusterNetwork) -> Vec<String> {
 fn port_problem(unit: &str, port: u16) -> Option<String> {
     let error = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).err()?;
     Some(format!(
-        "{unit} needs TCP port {port} ({error}): stop the program that `musterctl netstat` shows"
+        "{unit} needs TCP port {port} ({error}): stop the program that `musterctl netstat --listening -n all` shows"
     ))
 }
 

@@ -41,7 +41,9 @@ pub fn send(
     // The backup is good either way.
     match run("systemctl", &["start", "--no-block", "musterd"]) {
         Ok(_) => sent,
-        Err(why) => sent.map(|sent| format!("{sent}; it needs `musterctl os reboot`: {why:#}")),
+        Err(why) => {
+            sent.map(|sent| format!("{sent}; it needs `musterctl os reboot ADDRESS`: {why:#}"))
+        }
     }
 }
 
@@ -76,7 +78,7 @@ fn open(path: &Path, timeout: Duration) -> Result<(u64, File)> {
     let file = File::open(path).with_context(|| format!("cannot {what}"))?;
     while flock(&file, FlockOperation::NonBlockingLockShared).is_err() {
         if Instant::now() >= end {
-            bail!("its etcd does not stop; use --snapshot, or `musterctl os reboot`");
+            bail!("its etcd does not stop; use --snapshot, or `musterctl os reboot ADDRESS`");
         }
         sleep(Duration::from_millis(100));
     }

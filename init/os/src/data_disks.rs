@@ -141,7 +141,7 @@ fn provide_disk(wanted: &DataDisk, configured: &[DataDisk], recorded: Result<()>
             MountState::Directory if has_pods => {}
             MountState::Detached => {
                 result = Err(anyhow!(
-                    "the disk of {} is gone; attach it, then `musterctl reboot`",
+                    "the disk of {} is gone; attach it, then `musterctl reboot -n NODE`",
                     one.point().display()
                 ));
             }

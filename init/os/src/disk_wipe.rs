@@ -84,7 +84,7 @@ fn select<'a>(
     let [disk] = named[..] else {
         let count = if named.is_empty() { "no" } else { "more than one" };
         bail!(
-            "the machine has {count} whole disk {}; `musterctl disks` lists the disks",
+            "the machine has {count} whole disk {}; `musterctl disks -n all` lists the disks",
             quoted(name)
         );
     };
@@ -119,7 +119,7 @@ fn claim(disk: &Disk) -> Result<File> {
     let user = user_of(disk)?;
     match (rustix::fs::open(&disk.path, flags, Mode::empty()), user) {
         (Err(Errno::BUSY), _) => Err(anyhow!(
-            "{} is mounted or in use; see `musterctl mounts`. To free a disk of machine.disks, remove it there and reboot",
+            "{} is mounted or in use; see `musterctl mounts -n all`. To free a disk of machine.disks, remove it there and reboot",
             disk.summary()
         )),
         (_, Some(user)) => Err(anyhow!("{} is in use by {user}; stop that first", disk.summary())),

@@ -94,10 +94,12 @@ impl RepairAction {
     /// Returns the reply.
     pub fn carry_out(&self, system: Option<&SystemDisk>) -> Result<String> {
         let system = system.context(
-            "it does not run from its disk; `musterctl os reboot` starts the installed node",
+            "it does not run from its disk; `musterctl os reboot ADDRESS` starts the installed node",
         )?;
         if encryption::is_locked() {
-            bail!("its disk is locked; run `musterctl os unlock` first");
+            bail!(
+                "its disk is locked; run `musterctl os unlock ADDRESS --recovery-key FILE` first"
+            );
         }
         let (state, deadline) = (StateFiles(Path::new(STATE)), Some(Instant::now() + TIME_LIMIT));
         let is_partial = match self {
@@ -147,7 +149,8 @@ fn encode(reply: &impl Serialize) -> Result<String> {
 }
 
 pub(crate) fn require_state() -> Result<StateRoom> {
-    let advice = if encryption::is_locked() { "unlock" } else { "fsck" };
+    let advice =
+        if encryption::is_locked() { "unlock ADDRESS --recovery-key FILE" } else { "fsck ADDRESS" };
     StateRoom::read().with_context(|| {
         format!(
             "its state partition is not mounted; on its own system, run `musterctl os {advice}`"
@@ -275,5 +278,5 @@ fn refusal(path: &str, error: Errno) -> anyhow::Error {
         Errno::XDEV => "is on another disk or volume".to_owned(),
         other => format!("cannot be opened: {other}"),
     };
-    anyhow!("{} {why}; name a path that `musterctl os space` shows", sanitize(path))
+    anyhow!("{} {why}; name a path that `musterctl os space ADDRESS` shows", sanitize(path))
 }

@@ -85,7 +85,7 @@ impl StateRoom {
 /// Returns the words for a state partition that needs an admin. The maintenance mode is open for that long.
 pub fn problem() -> Option<&'static str> {
     let is_low = StateRoom::read().is_some_and(StateRoom::is_low);
-    is_low.then_some("its disk is full; see `musterctl os space`")
+    is_low.then_some("its disk is full; see `musterctl os space ADDRESS`")
 }
 
 #[cfg(test)]

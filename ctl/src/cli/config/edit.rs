@@ -45,7 +45,7 @@ enum EditError {
     Write(#[source] io::Error),
     #[error(
         "there is no terminal for the editor vi; nothing was changed\n\
-         try: musterctl config patch, or musterctl config get --show-secrets and then config apply -f FILE"
+         try: musterctl config patch -p PATCH, or musterctl config get --show-secrets and then musterctl config apply -f FILE"
     )]
     NoTerminal,
     #[error(

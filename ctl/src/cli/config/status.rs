@@ -12,7 +12,7 @@ use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::watch::Watch;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Printer, Render, or_dash, print_notice, table};
+use crate::output::{Printer, Render, or_dash, print_notice, shell_word, table};
 
 /// Remark on a unit that waits for its restart.
 const RESTART_PENDING: &str = "runs with earlier flags until `musterctl config rollout`";
@@ -52,9 +52,9 @@ pub(super) async fn fetch_status(api: &mut ApiClient) -> Result<ConfigStatusRepl
 #[derive(Debug, thiserror::Error)]
 enum WaitError {
     #[error(
-        "version {0} is current, but not every node could apply it\n{1}\ntry: musterctl config rollback VERSION"
+        "version {version} is current, but not every node could apply it\n{lines}\ntry: {next}"
     )]
-    Problems(u64, String),
+    Problems { version: u64, lines: String, next: String },
     #[error(
         "version {0} is current, but not every node has applied it in time\n{1}\ntry: musterctl config status"
     )]
@@ -68,8 +68,19 @@ enum WaitError {
 impl CommandError for WaitError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Problems(..) | Self::Replaced(_) => ExitCode::Failed,
+            Self::Problems { .. } | Self::Replaced(_) => ExitCode::Failed,
             Self::Late(..) => ExitCode::NotReady,
+        }
+    }
+}
+
+/// Returns the command that takes a version back. That removes what the version has added, which needs `--yes`. So it
+/// names the context: the current one may be another.
+fn way_back(version: u64, context: &str) -> String {
+    match version.saturating_sub(1) {
+        0 => "musterctl config status".to_owned(),
+        before => {
+            format!("musterctl config rollback {before} --yes --context {}", shell_word(context))
         }
     }
 }
@@ -120,7 +131,10 @@ pub(super) async fn wait_until_applied(
                     }
                     return Ok(());
                 } else if left.iter().any(|node| node.state == "problems") {
-                    return Err(WaitError::Problems(version, lines.join("\n")).into());
+                    let next = way_back(version, &api.context().name);
+                    return Err(
+                        WaitError::Problems { version, lines: lines.join("\n"), next }.into()
+                    );
                 } else if is_late {
                     return Err(WaitError::Late(version, lines.join("\n")).into());
                 }

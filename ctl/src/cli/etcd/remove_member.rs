@@ -18,7 +18,7 @@ pub(crate) struct RemoveMember {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "no started member of etcd has the id or name {0}\n\
-     try: musterctl etcd members, or musterctl node remove NAME"
+     try: `musterctl etcd members` lists them, and `musterctl members` the nodes"
 )]
 struct NoSuchMember(String);
 

@@ -90,7 +90,7 @@ impl FoundMachine {
         });
         let links = known.interfaces.iter().map(|link| format!("{} {}", link.name, link.mac));
         let state = if maintenance.is_some() {
-            known.state.clone()
+            super::machine::with_address(&known.state, address)
         } else {
             "not in maintenance mode".to_owned()
         };

@@ -59,7 +59,7 @@ pub(super) enum OsError {
     RecoveryKey { path: PathBuf, why: String },
     #[error(
         "{address} has the disk of {node}, but not the TPM that it was sealed to, so nothing was sent; the disk may be stolen\n\
-         try: only if you have put that disk into this machine, or replaced its TPM: --code --disk-of NODE"
+         try: only if you have put that disk into this machine, or replaced its TPM: --code --disk-of {node}"
     )]
     OtherTpm { address: SocketAddr, node: String },
     #[error("{address}: {why}")]

@@ -75,6 +75,15 @@ pub(crate) fn needs_adoption(address: SocketAddr) -> bool {
     describe(address, TIMEOUT / 3).is_ok_and(|machine| machine.state_code != StateCode::Ready)
 }
 
+/// Completes the commands in a machine's words. It does not know at which of its addresses it was reached.
+pub(super) fn with_address(words: &str, address: impl std::fmt::Display) -> String {
+    let complete = |part: &str| {
+        let is_command = part.starts_with("musterctl");
+        if is_command { part.replace(" ADDRESS", &format!(" {address}")) } else { part.to_owned() }
+    };
+    sanitize(words).split('`').map(complete).collect::<Vec<_>>().join("`")
+}
+
 /// A machine, and the credentials for it.
 pub(super) struct MaintainedMachine {
     pub(super) address: SocketAddr,
@@ -157,6 +166,7 @@ impl MaintainedMachine {
         if !machine.name.is_empty() {
             let kind = if machine.is_member { "the member" } else { "the machine" };
             let MachineDescription { name, state, .. } = &machine;
+            let state = with_address(state, self.address.ip());
             print_notice(&sanitize(&format!(
                 "{} is {kind} {name}. State: {state}",
                 self.address.ip()
@@ -208,13 +218,14 @@ impl MaintainedMachine {
         let disk = envelope.map(|(envelope, file)| open_envelope(envelope, file)).transpose()?;
         let secrets =
             CallerSecrets { code, passphrase: disk.as_ref().map(|disk| &*disk.passphrase) };
-        let lines = |text: &str| text.lines().map(sanitize).collect::<Vec<_>>().join("\n");
+        let line = |text: &str| with_address(text, address.ip());
+        let lines = |text: &str| text.lines().map(line).collect::<Vec<_>>().join("\n");
         let reply = match session
             .request(action, secrets, transfer)
             .map_err(|error| self.unreachable(&error))?
         {
             Reply::Done(text) => Ok(lines(&text)),
-            Reply::Refused(why) => Err(OsError::Refused { address, why: sanitize(&why) }),
+            Reply::Refused(why) => Err(OsError::Refused { address, why: line(&why) }),
             Reply::Failed(why) => Err(OsError::Failed { address, why: lines(&why) }),
             Reply::Continue => {
                 Err(OsError::Failed { address, why: "its answer is invalid".to_owned() })

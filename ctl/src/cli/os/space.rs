@@ -132,7 +132,7 @@ fn describe(room: StateRoom) -> String {
 
 fn after_deletion(room: StateRoom) -> String {
     let advice = if room.is_low() {
-        "; that is too little, so delete more, or run `musterctl os reboot` if a pod has the files open"
+        "; that is too little, so delete more, or reboot it with `musterctl os reboot` if a pod has the files open"
     } else {
         ""
     };

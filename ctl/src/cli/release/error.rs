@@ -12,7 +12,7 @@ use crate::cli::failure::{CommandError, ExitCode};
 pub(super) enum ReleaseError {
     #[error("cannot use the release {}", path.display())]
     Archive { path: PathBuf, source: ArchiveError },
-    #[error("the release {} is not trusted: {reason}\ntry: musterctl release sign FILE --key KEY", path.display())]
+    #[error("the release {} is not trusted: {reason}\ntry: musterctl release sign {} --key KEY", path.display(), crate::output::shell_word(path.display()))]
     NotTrusted { path: PathBuf, reason: VerifyError },
     #[error("the given keys cannot verify a release")]
     Keys(#[from] TrustedKeysError),

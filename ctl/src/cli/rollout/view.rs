@@ -217,13 +217,15 @@ impl RolloutData {
                 "logs musterd -n {name}, for its drain and its driver; then musterctl rollout resume, or abort --force to free its slot"
             ),
             ("paused" | "aborted", "disrupted") if lacks_majority => format!(
-                "health, and start the other nodes; if one is gone for good, musterctl rollout abort --force frees the slot of {name} for its removal"
+                "health, and start the other nodes; if one stays down, read its log first; `musterctl rollout abort --force` frees the slot of {name}"
             ),
             ("paused", "disrupted") => format!(
-                "describe {name}; then musterctl rollout resume, or abort; if it is gone for good, musterctl node remove {name}"
+                "status, which has the next step for {name}; then musterctl rollout resume, or abort"
             ),
             ("paused", _) => {
-                return Some("\ntry: musterctl rollout resume, skip NAME or abort".to_owned());
+                return Some(
+                    "\ntry: musterctl rollout resume, or musterctl rollout abort".to_owned(),
+                );
             }
             (_, "failed" | "abandoned") | ("aborted", "disrupted") => format!("status -n {name}"),
             _ => return None,

@@ -144,7 +144,7 @@ fn end(rollout: &Rollout, goal: Goal) -> Option<Result<(), RolloutError>> {
             return Some(Ok(()));
         }
         Phase::Paused => {
-            let advice = "\ntry: musterctl rollout resume, skip NAME or abort".to_owned();
+            let advice = "\ntry: musterctl rollout resume, or musterctl rollout abort".to_owned();
             return Some(Err(RolloutError::Paused { reason: rollout.reason.clone(), advice }));
         }
         Phase::Aborted if is_away => return None,

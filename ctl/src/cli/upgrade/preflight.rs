@@ -31,7 +31,7 @@ pub(super) enum PreflightError {
     NoInit(String),
     #[error(
         "{node} has {} free in its state directory, and the release needs {}\n\
-         try: free some space there, for example with `musterctl release remove VERSION`",
+         try: free some space there, for example by removing one of `musterctl release list`",
         format_size(*free), format_size(*needed)
     )]
     DiskFull { node: String, free: u64, needed: u64 },

@@ -31,7 +31,7 @@ impl Workloads {
                 "the cluster has network policies, and the older musterd of {} could not enforce them afterwards: \
                  the pods there would be cut off or unprotected\n\
                  nothing was changed\n\
-                 try: upgrade or remove these workers, or `musterctl upgrade finish --allow-older-workers`",
+                 try: upgrade these workers, or `musterctl upgrade finish --allow-older-workers`",
                 short_list(&self.older_workers)
             )
         })

@@ -450,7 +450,7 @@ fn check_membership(
     if let Some(declared) = declared.filter(|role| *role != membership.role) {
         return Err(problem(format!(
             "this node is a member as {}, but the configuration makes it a {declared}: {role_origin}; a node \
-             keeps its role, so correct the configuration, and see `musterctl node promote` or `demote`",
+             keeps its role, so correct the configuration, and change a role with `musterctl node promote` or `demote`",
             membership.role
         )));
     }

@@ -362,7 +362,7 @@ impl Rollout {
             RolloutAction::Skip { .. } if matches!(self.disruption, Disruption::Rotate { .. }) => {
                 return Err(refuse(
                     RefusalKind::Invalid,
-                    "a rotation needs every member; start the node, or see `musterctl node remove`",
+                    "a rotation needs every member; start the node, and see `musterctl status` if it stays down",
                 ));
             }
             RolloutAction::Skip { node } => {

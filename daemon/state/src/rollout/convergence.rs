@@ -127,7 +127,7 @@ impl ClusterState {
         let behind = behind.map(|member| {
             let obstacle = is_on_its_way(member)
                 .then(|| "it is being upgraded".to_owned())
-                .or_else(|| earlier_refusal(records.nodes.get(&member.id)?, adopted, now))
+                .or_else(|| earlier_refusal(member, records.nodes.get(&member.id)?, adopted, now))
                 .or_else(|| self.own_obstacle(member, &releases))
                 .or_else(|| common.clone());
             BehindNode { node: member.id, obstacle }
@@ -200,14 +200,17 @@ fn is_newer(member: &Member, release: &Version) -> bool {
 
 /// Describes the end of an earlier attempt, if it forbids another.
 fn earlier_refusal(
+    member: &Member,
     record: &NodeRecord<'_>,
     adopted: &EndedSwitch<'_>,
     now: UnixMillis,
 ) -> Option<String> {
     let (switch, RolloutNode { progress, since, .. }) =
         record.refused.filter(|(switch, _)| switch.version == adopted.version)?;
-    let by_hand =
-        format!("upgrade it with `musterctl upgrade --release {} -n NODE`", switch.version);
+    let by_hand = format!(
+        "upgrade it with `musterctl upgrade --release {} -n {}`",
+        switch.version, member.name
+    );
     match progress {
         NodeProgress::Failed { reason } if reason.starts_with(NOT_DISRUPTED) => {
             let left = RETRY_DELAY.checked_sub(now.abs_diff(*since))?;

@@ -122,7 +122,7 @@ impl ClusterState {
         };
         if self.feature_level() < NEWER_ROLLOUTS {
             return refuse(
-                "the release before knows no rollback; import it, and run `musterctl upgrade --release` with it",
+                "the release before knows no rollback; import it, and name it to `musterctl upgrade --release`",
             );
         }
         let is_upgrade = matches!(last.disruption, Disruption::Upgrade { .. });

@@ -53,7 +53,9 @@ impl Ctr {
 pub(super) async fn finish(command: &mut Command, limit: Duration) -> io::Result<String> {
     // `ctr` would wait for ten seconds.
     UnixStream::connect(CONTAINERD_SOCKET).await.map_err(|error| {
-        io::Error::other(format!("containerd does not answer ({error}); see `musterctl services`"))
+        io::Error::other(format!(
+            "containerd does not answer ({error}); see `musterctl services -n all`"
+        ))
     })?;
     let mut child = command.spawn().map_err(failed("run ctr"))?;
     let (output, errors) = (child.stdout.take(), child.stderr.take());

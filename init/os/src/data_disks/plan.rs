@@ -48,7 +48,7 @@ impl<'a> DiskFacts<'a> {
         let found = wanted.partitions.iter().map(|one| self.find(wanted, &one.point()));
         let found = found.collect::<Result<Vec<_>, _>>()?;
         let known = found.iter().flatten().next().map(|source| source.disk());
-        let disk = known.or_else(|| self.named(wanted)).with_context(|| format!("the machine has no disk {}; attach it, or correct machine.disks. `musterctl disks` lists the disks",
+        let disk = known.or_else(|| self.named(wanted)).with_context(|| format!("the machine has no disk {}; attach it, or correct machine.disks. `musterctl disks -n all` lists the disks",
                 wanted.device.display()))?;
         let source = |(index, found): (usize, Option<_>)| {
             let inherited =

@@ -61,7 +61,7 @@ fn faults(units: &[(&str, String)], shown: &str) -> BTreeMap<String, String> {
             found.entry((*extension).to_owned()).or_default().push(format!("{unit} {fault}"));
         }
     }
-    let reason = |all: Vec<_>| format!("{}; see `musterctl logs journal`", all.join(", "));
+    let reason = |all: Vec<_>| format!("{}; see `musterctl logs journal -n NODE`", all.join(", "));
     found.into_iter().map(|(extension, all)| (extension, reason(all))).collect()
 }
 

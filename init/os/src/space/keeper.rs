@@ -79,7 +79,9 @@ pub fn adjust(log: impl Fn(&str)) -> Result<()> {
         moved = move_journal(wanted.has_journal_in_memory);
     }
     match (before.pauses_pods, has_paused_pods()) {
-        (false, true) => log("the disk is full, so the pods are paused; see `musterctl os space`"),
+        (false, true) => {
+            log("the disk is full, so the pods are paused; see `musterctl os space ADDRESS`");
+        }
         (true, false) => log("the disk has room again, so the pods go on"),
         _ => {}
     }

@@ -295,7 +295,7 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
     let remark = match managed_elsewhere(path).filter(|_| !path.starts_with("machine.")) {
         _ if node.is_empty() => return,
         _ if is_in_node_file => {
-            "it is set in node.yaml, before the node starts; see `musterctl config import`"
+            "it is set in node.yaml, before the node starts; see `musterctl config import --help`"
         }
         _ if !node.pairs().is_empty() => {
             for (key, child) in node.pairs() {

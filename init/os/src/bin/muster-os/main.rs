@@ -82,8 +82,9 @@ fn on_stopped() -> Result<()> {
     let mut last: Vec<_> = last.take(MAX_REASON_LINES).map(str::trim).collect();
     last.reverse();
     let text = last.join(" ");
-    let reason =
-        text.rsplit_once("musterd: ").map_or("see `musterctl os logs`", |(_, reason)| reason);
+    let reason = text
+        .rsplit_once("musterd: ")
+        .map_or("see `musterctl os logs ADDRESS`", |(_, reason)| reason);
     Status::new(StateCode::Stopped, format!("has stopped ({status}): {reason}")).publish()?;
     // It may have ended during the trial of other settings.
     MachineDefinition::read()?

@@ -72,7 +72,7 @@ pub(crate) fn disk_access(machine: &Machine) -> DiskAccess {
 pub(crate) fn unlock(machine: &Machine, passphrase: &str) -> Result<String> {
     let system = machine.system.as_ref().filter(|_| encryption::is_locked());
     let system = system.context(
-        "it does not run from a locked disk; `musterctl os reboot` starts the installed node",
+        "it does not run from a locked disk; `musterctl os reboot ADDRESS` starts the installed node",
     )?;
     encryption::seal_again(system.config_partition()?, passphrase)?;
     let warning = if secure_boot::is_enabled() {

@@ -241,7 +241,7 @@ fn check_removals(node_file: &str) -> Result<()> {
 fn check_apply(progress: &Progress, definition: &MachineDefinition) -> Result<String> {
     if run_file(STORAGE_PROBLEM).exists() {
         bail!(
-            "its state is unusable; `musterctl os fsck` repairs it, and `musterctl os wipe` erases it"
+            "its state is unusable; `musterctl os fsck ADDRESS` repairs it, and `musterctl os wipe ADDRESS` erases it"
         );
     }
     if matches!(progress.phase, Phase::MustReboot(_) | Phase::Rebooting(_)) {
@@ -267,7 +267,9 @@ fn receive_image(files: &[(String, u64)], upload: &mut dyn Transfer) -> Result<s
     fs::create_dir_all(UPLOAD).context("cannot keep the image")?;
     for (name, size) in files {
         if !is_live() || !image::FILES.contains(&name.as_str()) {
-            bail!("it takes an image only for its installation; use `musterctl upgrade`");
+            bail!(
+                "it takes an image only for its installation; use `musterctl upgrade --image FILE`"
+            );
         }
         let file = File::create(Path::new(UPLOAD).join(name));
         let copied = file.and_then(|mut file| io::copy(&mut (&mut *upload).take(*size), &mut file));

@@ -207,12 +207,13 @@ fn prepare(facts: &Facts) -> Result<Effect, Status> {
     match &facts.storage {
         Storage::Usable => {}
         Storage::Locked(why) => {
-            let text = format!("is locked: {why}; see `musterctl os unlock`");
+            let text =
+                format!("is locked: {why}; see `musterctl os unlock ADDRESS --recovery-key FILE`");
             return Err(Status::new(StateCode::Locked, text));
         }
         Storage::Unusable(why) => {
             let text = format!(
-                "has no usable state: {why}; see `musterctl os logs` and `musterctl os fsck`"
+                "has no usable state: {why}; see `musterctl os logs ADDRESS` and `musterctl os fsck ADDRESS`"
             );
             return Err(Status::new(StateCode::UnusableState, text));
         }
