@@ -5,6 +5,7 @@ pub mod agreed;
 pub mod host;
 pub mod own_hold;
 pub mod registries;
+pub(crate) mod role_settings;
 pub mod settings;
 pub mod source;
 pub mod trial;

@@ -1,11 +1,14 @@
 //! The rules about what the cluster does by itself: healing, and changes from its object in Kubernetes. Pure.
 
 use muster_state::ClusterState;
+use muster_state::feature_level::NODE_FILES;
 use muster_state::gitops::ObjectPhase;
+use muster_types::text::sanitize;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use crate::config::agreed;
+use crate::config::role_settings::{NodeFileSummary, healing_obstacle};
 
 fn heals(state: &ClusterState) -> Option<bool> {
     agreed::of_state(state).ok().map(|config| config.healing_grace_period().is_some())
@@ -40,7 +43,25 @@ pub(super) fn standby(inputs: &HealthInputs) -> RuleOutcome {
         ),
         _ => None,
     };
-    found(finding)
+    found(finding.into_iter().chain(held_back_by_devices(state)))
+}
+
+/// Finds the standbys and control-plane nodes whose role healing would not change.
+fn held_back_by_devices(state: &ClusterState) -> impl Iterator<Item = Finding> {
+    let can_heal = heals(state) == Some(true) && state.standbys().next().is_some();
+    let members = state
+        .members()
+        .filter(move |one| can_heal && (one.is_control_plane() || state.is_standby(&one.id)));
+    members.filter_map(|member| {
+        let file = NodeFileSummary::recorded(state, &member.id);
+        let why = healing_obstacle(state, member, file.as_ref())?;
+        let change = if member.is_control_plane() { "replace" } else { "promote" };
+        let name = member.name.as_str();
+        let text = sanitize(&format!("healing does not {change} {name}, because {why}"));
+        let is_unfinished = file.is_none() && state.feature_level() < NODE_FILES;
+        let next = if is_unfinished { "upgrade finish" } else { "config get -n NODE" };
+        Some(Finding::on(name, text).with_next(next))
+    })
 }
 
 /// A configuration that cannot be read may enable the object.

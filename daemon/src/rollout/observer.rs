@@ -277,7 +277,7 @@ impl RolloutObserver {
             let reply = self
                 .check_health(
                     node,
-                    CheckHealthRequest { planned: Some(plan), promotion_after: None },
+                    CheckHealthRequest { planned: Some(plan), ..Default::default() },
                 )
                 .await?;
             let health = CheckHealthReply { is_preparing: false, refusal: String::new(), ..reply };
@@ -290,7 +290,7 @@ impl RolloutObserver {
                 self.recall(node, order).await?.health.unwrap_or_default()
             }
             planned => {
-                self.check_health(node, CheckHealthRequest { planned, promotion_after: None })
+                self.check_health(node, CheckHealthRequest { planned, ..Default::default() })
                     .await?
             }
         };

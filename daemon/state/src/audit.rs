@@ -220,6 +220,7 @@ impl ClusterState {
             }
             Command::Report(_)
             | Command::ListApplicant(_)
+            | Command::RecordNodeFile(_)
             | Command::RecordAudit(_)
             | Command::RecordEvent(_)
             | Command::Once(_)

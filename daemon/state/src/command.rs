@@ -26,7 +26,7 @@ pub use self::gitops::{
 };
 pub use self::request_id::RequestId;
 pub use self::restore::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
-pub use self::roles::{ChangeRoles, Promotion, SetStandby};
+pub use self::roles::{ChangeRoles, Promotion, RecordNodeFile, SetStandby};
 pub use self::rollout::{
     ControlRollout, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout, TakeSlot,
 };
@@ -128,6 +128,8 @@ pub enum Command {
     ChangeRoles(ChangeRoles),
     /// Names a standby for the control plane, or withdraws it. A repetition is harmless.
     SetStandby(SetStandby),
+    /// Records what a change of role would do to the settings in a `node.yaml`. A repetition is harmless.
+    RecordNodeFile(RecordNodeFile),
     /// Records the progress of a change from the object in Kubernetes.
     RecordObjectChange(Box<RecordObjectChange>),
     /// Deletes a revoked token.

@@ -178,7 +178,7 @@ fn report_with_release() -> MemberReport {
     MemberReport { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
 }
 
-fn commands_of_level_two() -> [(&'static str, Command); 17] {
+fn commands_of_level_two() -> [(&'static str, Command); 18] {
     let put = PutOperator {
         public_key: operator_key(210),
         name: "bob".to_owned(),
@@ -196,6 +196,7 @@ fn commands_of_level_two() -> [(&'static str, Command); 17] {
         ("once", once()),
         ("change-roles", crate::roles::tests::change(LogIndex(7), Some(3), Some(4))),
         ("set-standby", crate::roles::tests::standby(4, true)),
+        ("record-node-file", crate::roles::tests::node_file(4, "{}")),
         ("record-object-change", crate::gitops::tests::sample()),
         ("declare-destroyed", crate::tests::key_holders::destroyed(4, ADMIN)),
         ("list-applicant", Command::ListApplicant(admit(4, Role::ControlPlane))),
@@ -312,6 +313,7 @@ fn every_command_has_a_sample() {
         Command::ChangeRoles(_) => 37,
         Command::SetStandby(_) => 38,
         Command::RecordObjectChange(_) => 39,
+        Command::RecordNodeFile(_) => 40,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -319,7 +321,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..40).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..41).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

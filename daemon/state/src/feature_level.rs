@@ -83,6 +83,9 @@ pub const FAST_FAILOVER: FeatureLevel = FeatureLevel(6);
 /// The level of promotions, demotions and standbys.
 pub const ROLE_CHANGES: FeatureLevel = FeatureLevel(6);
 
+/// The level from which the state records what the `node.yaml` of a node gives it in each role.
+pub const NODE_FILES: FeatureLevel = FeatureLevel(7);
+
 /// The level of changes from the object in Kubernetes.
 const GITOPS: FeatureLevel = FeatureLevel(6);
 
@@ -136,6 +139,7 @@ impl Command {
             | Self::SetStandby(_)
             | Self::ChangeSlot(SlotChange::Take(TakeSlot { operation: SlotOperation::Demote, .. })) => ROLE_CHANGES,
             Self::RecordObjectChange(_) => GITOPS,
+            Self::RecordNodeFile(_) => NODE_FILES,
             Self::ChangeSlot(_) => SLOT_HOLDS,
             Self::RecordEvent(record) => record.event.feature_level(),
             Self::Recover(_) => RECOVERY,

@@ -231,6 +231,7 @@ impl ClusterState {
             Command::RemoveImageArchive(remove) => self.remove_image_archive(remove),
             Command::ChangeRoles(change) => self.change_roles(at, change),
             Command::SetStandby(set) => self.set_standby(set),
+            Command::RecordNodeFile(record) => self.record_node_file(record),
             Command::RecordObjectChange(record) => self.record_object_change(at, record),
             #[cfg(feature = "next")]
             Command::DeleteToken(delete) => self.delete_token(delete),

@@ -19,12 +19,17 @@ use muster_types::{LogIndex, NodeId, Role, Timeline};
 use serde::{Deserialize, Serialize};
 
 pub use self::healing::{healing_obstacles, silent_voters};
-use crate::command::{AdmitMember, ChangeRoles, Promotion, RemoveMember, SetStandby};
+use crate::command::{
+    AdmitMember, ChangeRoles, Promotion, RecordNodeFile, RemoveMember, SetStandby,
+};
 use crate::rollout::{RolloutObservation, SettleTime, SlotClaim, SlotOperation};
 use crate::{
     ApplyContext, AuditAction, AuditActor, ClusterState, CommandOutcome, CommandRefusal, Member,
     QuorumEvidence, RefusalKind, RemovalStep, decide_removal,
 };
+
+/// Bytes of the summary of one `node.yaml`. That of a usual machine has less than 2 KiB.
+const MAX_NODE_FILE: usize = 64 << 10;
 
 /// The age of a node's knowledge of the roles. A replica that replays the log passes through old ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,6 +47,9 @@ pub(super) struct Roles {
     /// The workers that were control-plane nodes.
     demoted: BTreeMap<NodeId, Demotion>,
     standbys: BTreeSet<NodeId>,
+    /// The summaries of the `node.yaml` of control-plane nodes and standbys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    node_files: BTreeMap<NodeId, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +63,7 @@ impl Roles {
     pub(super) fn forget(&mut self, node: &NodeId) {
         self.demoted.remove(node);
         self.standbys.remove(node);
+        self.node_files.remove(node);
     }
 }
 
@@ -112,6 +121,11 @@ impl ClusterState {
 
     pub fn is_standby(&self, node: &NodeId) -> bool {
         self.roles.standbys.contains(node)
+    }
+
+    /// Returns the last [`RecordNodeFile::summary`] of a control-plane node or a standby.
+    pub fn node_file(&self, node: &NodeId) -> Option<&str> {
+        self.roles.node_files.get(node).map(String::as_str)
     }
 
     /// Chooses the role of a machine that takes any. The founding token is on every machine, so it gives a worker.
@@ -212,6 +226,7 @@ impl ClusterState {
         let plan = self.etcd.node(&node);
         let etcd_generation = plan.map_or(EtcdGeneration::FIRST, |plan| plan.generation);
         self.roles.demoted.insert(node, Demotion { index: at.index, etcd_generation });
+        self.roles.node_files.remove(&node);
         self.add_key_holder(&node);
         self.etcd.remove_node(&node);
         self.checkpoints.remove(&node);
@@ -222,13 +237,18 @@ impl ClusterState {
     }
 
     fn promote(&mut self, at: ApplyContext, Promotion { node, feature_level }: Promotion) {
-        let former = self.roles.demoted.get(&node).map(|demotion| demotion.etcd_generation);
-        self.roles.forget(&node);
+        let former = self.roles.demoted.remove(&node).map(|demotion| demotion.etcd_generation);
+        self.roles.standbys.remove(&node);
         self.remove_key_holder(&node);
         if let Some(member) = self.members.get_mut(&node) {
             (member.role, member.feature_level) = (Role::ControlPlane, Some(feature_level));
             self.etcd.add_node_after(at, member, former);
         }
+    }
+
+    /// Refuses a standby that is no worker.
+    pub fn check_standby(&self, node: &NodeId) -> Result<(), CommandRefusal> {
+        self.member_with_role(node, Role::Worker).map(drop)
     }
 
     pub(super) fn set_standby(
@@ -237,11 +257,30 @@ impl ClusterState {
     ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&set.by, OperatorMethod::SetStandby)?;
         let has_changed = if set.is_standby {
-            self.member_with_role(&set.node, Role::Worker)?;
+            self.check_standby(&set.node)?;
             self.roles.standbys.insert(set.node)
         } else {
             self.roles.standbys.remove(&set.node)
         };
+        if has_changed && !set.is_standby {
+            self.roles.node_files.remove(&set.node);
+        }
+        Ok(if has_changed { CommandOutcome::Done } else { CommandOutcome::Unchanged })
+    }
+
+    pub(super) fn record_node_file(
+        &mut self,
+        RecordNodeFile { node, summary }: &RecordNodeFile,
+    ) -> Result<CommandOutcome, CommandRefusal> {
+        if !self.is_standby(node) {
+            self.member_with_role(node, Role::ControlPlane)?;
+        }
+        if summary.len() > MAX_NODE_FILE {
+            let message = format!("its settings have more than {MAX_NODE_FILE} bytes");
+            return Err(CommandRefusal::new(RefusalKind::Invalid, message));
+        }
+        let before = self.roles.node_files.insert(*node, summary.clone());
+        let has_changed = before.as_ref() != Some(summary);
         Ok(if has_changed { CommandOutcome::Done } else { CommandOutcome::Unchanged })
     }
 

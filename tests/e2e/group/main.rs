@@ -14,6 +14,7 @@ mod one_lock;
 mod partitions;
 mod reboots;
 mod released;
+mod role_settings;
 mod roles;
 mod rollout_faults;
 mod rollouts;

@@ -426,11 +426,20 @@ impl Node for NodeService {
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthReply>, Status> {
         RpcCaller::of(&request)?.require_control_plane()?;
+        let node_file = async || {
+            let summary = promotion::summarize_file(Arc::clone(&self.node)).await;
+            summary.map_or_default(|summary| summary.encode())
+        };
+        if request.get_ref().only_node_file {
+            let node_file = node_file().await;
+            return Ok(Response::new(CheckHealthReply { node_file, ..Default::default() }));
+        }
         let mut health = self.participant.stable_health(request.get_ref()).await;
         if let Some(index) = request.get_ref().promotion_after {
             let checked = promotion::check(Arc::clone(&self.node), LogIndex(index));
             health.refusal = Box::pin(checked).await.err().unwrap_or_default();
             health.feature_level = muster_state::feature_level::SUPPORTED.into();
+            health.node_file = node_file().await;
         }
         Ok(Response::new(health))
     }

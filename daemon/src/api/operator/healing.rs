@@ -1,4 +1,5 @@
 //! The leader's controller that replaces a silent control-plane node by a standby. `muster_state::healing_obstacles` decides.
+//! No admin is there to consent, so neither node may lose a disk or an interface with its role.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use muster_state::command::{ChangeRoles, RecordEvent};
 use muster_state::{
-    AuditActor, ClusterState, Command, ObservedEvent, healing_obstacles, silent_voters,
+    AuditActor, ClusterState, Command, Member, ObservedEvent, healing_obstacles, silent_voters,
 };
 use muster_types::NodeId;
 use tokio::time::{Instant, sleep};
@@ -14,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::context::OperatorContext;
+use super::roles::CHECK_TIMEOUT;
+use crate::config::role_settings::{NodeFileSummary, healing_obstacle};
 use crate::config::{agreed, voters};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +32,7 @@ struct Silence {
 /// Runs until `stop`.
 pub async fn run(context: Arc<OperatorContext>, stop: CancellationToken) {
     let mut silent = BTreeMap::new();
-    stop.run_until_cancelled(Box::pin(async {
+    let heal = async {
         loop {
             context.group.sleep_as_leader(INTERVAL).await;
             if context.watch_voters(&mut silent).await.is_none() {
@@ -37,8 +40,9 @@ pub async fn run(context: Arc<OperatorContext>, stop: CancellationToken) {
                 sleep(INTERVAL).await;
             }
         }
-    }))
-    .await;
+    };
+    stop.run_until_cancelled(Box::pin(async { tokio::join!(heal, context.keep_node_files()) }))
+        .await;
 }
 
 impl OperatorContext {
@@ -74,35 +78,62 @@ impl OperatorContext {
 
     /// The error has the reasons against it.
     async fn replace(&self, silent: NodeId) -> Result<(), String> {
-        let describe = |status: tonic::Status| status.message().to_owned();
-        let state = self.current().await.map_err(describe)?;
-        let observed = self.observe(&state, None, Vec::new()).await.map_err(describe)?;
-        let mut reasons = healing_obstacles(&state, &observed, silent);
-        if !reasons.is_empty() {
-            return Err(reasons.join("; "));
-        }
+        let state = self.state_for_replacing(silent).await?;
+        let mut reasons = Vec::new();
         for standby in in_order(&state) {
-            match self.check_promotion(&state, standby).await {
-                Ok(promotion) => {
-                    info!(silent = self.name(&silent), standby = %standby.name, "replacing a control-plane node");
-                    let (demote, promote) = (Some(silent), Some(promotion));
-                    let (by, decided_index) = (AuditActor::Cluster, state.index());
-                    let change = ChangeRoles { demote, promote, by, decided_index };
-                    return self
-                        .propose(Command::ChangeRoles(change))
-                        .await
-                        .map(drop)
-                        .map_err(describe);
-                }
-                Err(status) => reasons.push(describe(status)),
+            // The check below runs programs on the standby, so it is not repeated every second in vain.
+            let recorded = NodeFileSummary::recorded(&state, &standby.id);
+            let obstacle = recorded.and_then(|file| healing_obstacle(&state, standby, Some(&file)));
+            if let Some(obstacle) = obstacle {
+                reasons.push(obstacle);
+                continue;
             }
+            let worker = match self.check_promotion(&state, standby, CHECK_TIMEOUT).await {
+                Ok(worker) => worker,
+                Err(status) => {
+                    reasons.push(describe(status));
+                    continue;
+                }
+            };
+            // A busy standby takes long, and an admin may have changed anything meanwhile.
+            let now = self.state_for_replacing(silent).await?;
+            let heals = agreed::of_state(&now).is_ok_and(|it| it.healing_grace_period().is_some());
+            if !heals || !now.is_standby(&standby.id) {
+                return Err("an admin has just withdrawn the standby or the setting".to_owned());
+            }
+            if let Some(obstacle) = healing_obstacle(&now, standby, worker.file.as_ref()) {
+                reasons.push(obstacle);
+                continue;
+            }
+            info!(silent = self.name(&silent), standby = %standby.name, "replacing a control-plane node");
+            let (demote, promote) = (Some(silent), Some(worker.promotion));
+            let (by, decided_index) = (AuditActor::Cluster, state.index());
+            let change = ChangeRoles { demote, promote, by, decided_index };
+            return self.propose(Command::ChangeRoles(change)).await.map(drop).map_err(describe);
         }
         Err(reasons.join("; "))
     }
+
+    /// Returns the current state, if it allows the demotion of the silent node.
+    async fn state_for_replacing(&self, silent: NodeId) -> Result<Arc<ClusterState>, String> {
+        let state = self.current().await.map_err(describe)?;
+        let file = NodeFileSummary::recorded(&state, &silent);
+        let own =
+            state.member(&silent).and_then(|own| healing_obstacle(&state, own, file.as_ref()));
+        own.map_or(Ok(()), Err)?;
+        let observed = self.observe(&state, None, Vec::new()).await.map_err(describe)?;
+        let reasons = healing_obstacles(&state, &observed, silent);
+        if reasons.is_empty() { Ok(state) } else { Err(reasons.join("; ")) }
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn describe(status: tonic::Status) -> String {
+    status.message().to_owned()
 }
 
 /// Returns the standbys, those that are up first.
-fn in_order(state: &ClusterState) -> Vec<&muster_state::Member> {
+fn in_order(state: &ClusterState) -> Vec<&Member> {
     let mut standbys: Vec<_> = state.standbys().collect();
     standbys.sort_by_key(|one| (state.is_recorded_as_down(&one.id), &one.name));
     standbys

@@ -39,6 +39,7 @@ mod machine;
 mod manifests;
 mod measured;
 mod members;
+mod node_files;
 mod nodes;
 mod operators;
 mod os;

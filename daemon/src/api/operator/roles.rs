@@ -1,5 +1,6 @@
 //! Operator calls that promote and demote members, and name standbys.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_messages::hello::NodeRole;
@@ -21,9 +22,51 @@ use tonic::{Code, Status};
 use super::context::{CallContext, OperatorContext, not_begun, refusal_status};
 use super::slot::SlotGuard;
 use crate::config::agreed;
+use crate::config::role_settings::{NodeFileSummary, RoleSettings, healing_obstacle};
 
-/// Time limit for a worker's check of itself. It runs its programs to learn their versions.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(6);
+/// Time limit for a worker's check of itself. It runs its programs to learn their versions, which takes long on a busy machine.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The same for a worker that gossip has as down.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A worker that has confirmed that it can be a control-plane node.
+pub(super) struct CheckedWorker {
+    pub(super) promotion: Promotion,
+    /// `None` if its `node.yaml` is unknown.
+    pub(super) file: Option<NodeFileSummary>,
+}
+
+/// Refuses a change whose consent was given for another version of the configuration.
+fn check_config_version(state: &ClusterState, expected: u64) -> Result<(), Status> {
+    let current = state.config_version().0;
+    if expected == 0 || expected == current {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "the configuration has changed from version {expected} to {current}, so the node may lose other settings; \
+         repeat the command"
+    )))
+}
+
+/// Lists what a member gains and loses with the other role.
+fn settings_message(
+    state: &ClusterState,
+    member: &Member,
+    file: Option<&NodeFileSummary>,
+) -> Result<wire::RoleSettings, Status> {
+    let RoleSettings { gained, changed, lost } =
+        RoleSettings::of(state, member, file).map_err(|why| {
+            Status::failed_precondition(format!("cannot read the configuration: {why}"))
+        })?;
+    let lines = |paths: BTreeSet<String>| paths.iter().map(|path| sanitize(path)).collect();
+    Ok(wire::RoleSettings {
+        gains: lines(gained),
+        changes: lines(changed),
+        removals: lines(lost),
+        config_version: state.config_version().0,
+    })
+}
 
 impl OperatorContext {
     pub(super) async fn change_role(
@@ -39,21 +82,36 @@ impl OperatorContext {
         let mut control_planes = state.control_plane_ids();
         let (by, decided_index) = (caller.actor, state.index());
         let mut change = ChangeRoles { demote: None, promote: None, by, decided_index };
+        let mut settings = wire::RoleSettings::default();
+        let check_version =
+            |state: &ClusterState| check_config_version(state, request.if_config_version);
         if changed && role == Role::Worker {
+            check_version(&state)?;
             control_planes.remove(&node);
             change.demote = Some(node);
             let evidence = self.removal_evidence(&state, &node).await?;
             decide_role_change(&state, &evidence, &change).map_err(refusal_status)?;
+            settings =
+                settings_message(&state, member, self.node_file(&state, node).await.as_ref())?;
             if !request.dry_run {
+                check_version(&self.group.state())?;
                 Box::pin(self.demote(caller, node, change)).await?;
             }
         } else if changed {
             control_planes.insert(node);
             state.check_role_change(&change).map_err(refusal_status)?;
+            check_version(&state)?;
             self.check_control_plane(&state).await?;
-            change.promote = Some(self.check_promotion(&state, member).await?);
+            let worker =
+                self.check_promotion(&state, member, caller.shorten(CHECK_TIMEOUT)).await?;
+            change.promote = Some(worker.promotion);
             state.check_role_change(&change).map_err(refusal_status)?;
+            settings = settings_message(&state, member, worker.file.as_ref())?;
             if !request.dry_run {
+                // The worker may have taken long.
+                let state = self.before_change().await?;
+                self.check_control_plane(&state).await?;
+                check_version(&state)?;
                 self.propose(Command::ChangeRoles(change)).await?;
             }
         }
@@ -62,6 +120,7 @@ impl OperatorContext {
             id: node.to_string(),
             changed,
             control_planes: u32::try_from(control_planes.len()).unwrap_or(u32::MAX),
+            settings: Some(settings),
         })
     }
 
@@ -83,7 +142,8 @@ impl OperatorContext {
         &self,
         state: &ClusterState,
         worker: &Member,
-    ) -> Result<Promotion, Status> {
+        limit: Duration,
+    ) -> Result<CheckedWorker, Status> {
         let Member { id: node, name, version, .. } = worker;
         let unfit = |why: &str| format!("{name} cannot be a control-plane node: {why}");
         let convergences = state.convergences(self.group.deadline_time());
@@ -95,15 +155,27 @@ impl OperatorContext {
         }
         let promotion_after = Some(state.demoted_index(node).0);
         let mut client = NodeClient::new(self.node.endpoint.channel(*node));
-        let asked = client.check_health(CheckHealthRequest { planned: None, promotion_after });
-        let Ok(Ok(reply)) = timeout(CHECK_TIMEOUT, asked).await else {
-            return Err(not_begun(Status::unavailable(unfit("it does not answer"))));
+        let request = CheckHealthRequest { promotion_after, ..CheckHealthRequest::default() };
+        let limit = if self.is_down(node) { limit.min(DOWN_TIMEOUT) } else { limit };
+        let reply = match timeout(limit, client.check_health(request)).await {
+            Ok(Ok(reply)) => reply.into_inner(),
+            Err(_) if !self.is_down(node) => {
+                return Err(not_begun(Status::unavailable(format!(
+                    "{name} is up, but has not finished its check in {} s; see `musterctl processes -n {name}`",
+                    limit.as_secs()
+                ))));
+            }
+            _ => return Err(not_begun(Status::unavailable(unfit("it does not answer")))),
         };
-        let reply = reply.into_inner();
         if !reply.refusal.is_empty() {
             return Err(Status::failed_precondition(unfit(&sanitize(&reply.refusal))));
         }
-        Ok(Promotion { node: *node, feature_level: reply.feature_level.into() })
+        let promotion = Promotion { node: *node, feature_level: reply.feature_level.into() };
+        let file = NodeFileSummary::decode(&reply.node_file);
+        Ok(CheckedWorker {
+            promotion,
+            file: file.or_else(|| NodeFileSummary::recorded(state, node)),
+        })
     }
 
     async fn demote(
@@ -149,24 +221,64 @@ impl OperatorContext {
         action.finish_if_failed(Box::pin(demotion).await).await
     }
 
+    pub(super) async fn plan_standby(
+        &self,
+        caller: &CallContext,
+        request: wire::PlanStandbyRequest,
+    ) -> Result<wire::PlanStandbyReply, Status> {
+        let (_, outcome) = self.check_standby(caller, &request.change.unwrap_or_default()).await?;
+        Ok(wire::PlanStandbyReply { outcome: Some(outcome) })
+    }
+
     pub(super) async fn set_standby(
         &self,
         caller: &CallContext,
         request: wire::SetStandbyRequest,
     ) -> Result<wire::SetStandbyReply, Status> {
-        let state = self.before_change().await?;
-        let (member, is_standby) =
-            (state.find(&request.node).map_err(refusal_status)?, request.is_standby);
-        // The admin learns of a missing program now, and not when the standby is needed.
-        if is_standby && !member.is_control_plane() {
-            self.check_promotion(&state, member).await?;
-        }
-        let set = SetStandby { node: member.id, is_standby, by: caller.actor };
+        let (node, outcome) = self.check_standby(caller, &request).await?;
+        let set = SetStandby { node, is_standby: request.is_standby, by: caller.actor };
         self.propose(Command::SetStandby(set)).await?;
         let state = self.current().await?;
-        let grace = agreed::of_state(&state).ok().and_then(|config| config.healing_grace_period());
-        let mut standbys: Vec<_> = state.standbys().map(|one| one.name.to_string()).collect();
-        standbys.sort();
-        Ok(wire::SetStandbyReply { standbys, grace_period_ms: grace.map_or(0, whole_millis) })
+        if request.is_standby {
+            // Healing may begin now, before the leader has asked the nodes.
+            self.record_node_files(&state).await;
+        }
+        Ok(wire::SetStandbyReply {
+            standbys: standby_names(&state).into_iter().collect(),
+            ..outcome
+        })
     }
+
+    /// Returns the member that the request names, and the reply to it. Changes nothing.
+    async fn check_standby(
+        &self,
+        caller: &CallContext,
+        request: &wire::SetStandbyRequest,
+    ) -> Result<(NodeId, wire::SetStandbyReply), Status> {
+        let state = self.before_change().await?;
+        let member = state.find(&request.node).map_err(refusal_status)?;
+        let grace = agreed::of_state(&state).ok().and_then(|config| config.healing_grace_period());
+        let grace_period_ms = grace.map_or(0, whole_millis);
+        let mut outcome = wire::SetStandbyReply { grace_period_ms, ..Default::default() };
+        let mut standbys = standby_names(&state);
+        if request.is_standby {
+            state.check_standby(&member.id).map_err(refusal_status)?;
+            // The admin learns of a missing program now, and not when the standby is needed.
+            let worker =
+                self.check_promotion(&state, member, caller.shorten(CHECK_TIMEOUT)).await?;
+            check_config_version(&self.group.state(), request.if_config_version)?;
+            outcome.settings = Some(settings_message(&state, member, worker.file.as_ref())?);
+            let obstacle = healing_obstacle(&state, member, worker.file.as_ref());
+            outcome.obstacle = sanitize(&obstacle.unwrap_or_default());
+            standbys.insert(member.name.to_string());
+        } else {
+            standbys.remove(member.name.as_str());
+        }
+        outcome.standbys = standbys.into_iter().collect();
+        Ok((member.id, outcome))
+    }
+}
+
+fn standby_names(state: &ClusterState) -> BTreeSet<String> {
+    state.standbys().map(|one| one.name.to_string()).collect()
 }

@@ -1,14 +1,20 @@
-//! A running worker's check that it could start as a control-plane node.
+//! A running node's view of the other role: a worker's check that it could start as a control-plane node, and the settings
+//! that `node.yaml` has for each role.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use muster_config::NodeConfig;
+use muster_config::{ConfigDocument, HostConfig, ListRule, NodeConfig};
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::preflight;
-use muster_types::{LogIndex, Role};
+use muster_os::hardware::machine_ids;
+use muster_os::paths::is_muster_os;
+use muster_os::stored::PlatformFacts;
+use muster_types::{FeatureLevel, LogIndex, Role};
+use tracing::debug;
 
 use super::{ConfigFile, components, ports};
+use crate::config::role_settings::NodeFileSummary;
 use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
 use crate::status::LocalNode;
@@ -57,4 +63,27 @@ fn check_etcd(node: &LocalNode, address: IpAddr) -> Result<NodeConfig, String> {
         return Err(format!("the disk of {} has less than 1 GiB free", state_dir.display()));
     }
     Ok(config)
+}
+
+/// Reads `node.yaml` as the next start would. `None` for a pipe, which has been read, and for an invalid file.
+pub(crate) async fn summarize_file(node: Arc<LocalNode>) -> Option<NodeFileSummary> {
+    let level = match node.status.group() {
+        Some(group) => group.state().feature_level(),
+        None => FeatureLevel::from(node.status.cluster_view()?.feature_level),
+    };
+    let read = move || {
+        if !node.config_file.is_file() {
+            return Err("it is no regular file".to_owned());
+        }
+        let file = ConfigFile::read(&node.config_file).map_err(|error| error.operator_message())?;
+        let platform =
+            if is_muster_os() { PlatformFacts::read().network } else { HostConfig::default() };
+        let summary = ConfigDocument::parse_without_token(file.text()).and_then(|document| {
+            let document = document.on_machine(&machine_ids()).with_rule(ListRule::at(level));
+            NodeFileSummary::read(&document, file.text(), &node.name, &platform)
+        });
+        summary.map_err(|problems| file.describe(&problems))
+    };
+    let summary = tokio::task::spawn_blocking(read).await.ok()?;
+    summary.inspect_err(|reason| debug!(reason, "cannot read node.yaml again")).ok()
 }

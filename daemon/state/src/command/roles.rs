@@ -30,3 +30,11 @@ pub struct SetStandby {
     pub is_standby: bool,
     pub by: AuditActor,
 }
+
+/// What the `node.yaml` of a control-plane node or a standby gives it in each role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordNodeFile {
+    pub node: NodeId,
+    /// JSON, which only `musterd` reads. It has no secret.
+    pub summary: String,
+}

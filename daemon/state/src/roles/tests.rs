@@ -26,6 +26,26 @@ pub(crate) fn standby(number: u8, is_standby: bool) -> Command {
     Command::SetStandby(SetStandby { node: id(number), is_standby, by: by(ADMIN) })
 }
 
+pub(crate) fn node_file(number: u8, summary: &str) -> Command {
+    Command::RecordNodeFile(RecordNodeFile { node: id(number), summary: summary.to_owned() })
+}
+
+#[test]
+fn a_node_file_is_kept_while_healing_may_change_the_role_of_its_node() {
+    cluster(6).refused(node_file(5, "a"));
+    let mut replica = cluster(7);
+    replica.refused(node_file(6, "b"));
+    replica.refused(node_file(5, &"a".repeat(MAX_NODE_FILE + 1)));
+    replica.done(standby(6, true));
+    replica.done(node_file(5, "a"));
+    replica.done(node_file(6, "b"));
+    let promote = Some(Promotion { node: id(6), feature_level: FeatureLevel(7) });
+    replica
+        .done(Command::ChangeRoles(ChangeRoles { promote, ..roles(replica.index, Some(5), None) }));
+    let state = replica.restored();
+    assert_eq!([5, 6].map(|number| state.node_file(&id(number))), [None, Some("b")]);
+}
+
 #[test]
 fn a_founder_that_is_promoted_again_joins_etcd_as_a_new_member() {
     let mut replica = cluster(6);
