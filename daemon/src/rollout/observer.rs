@@ -17,7 +17,7 @@ use muster_state::rollout::{
 };
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_types::NodeId;
-use muster_types::text::{sanitize, sanitize_within};
+use muster_types::text::{sanitize, sanitize_within, shorten};
 use muster_units::units::etcd::client::{AlarmKind, MemberClient, RaisedEtcdAlarm};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
@@ -316,8 +316,7 @@ impl RolloutObserver {
                 still.insert(node, (instance, since));
             }
             let ready_for = if known.is_some() { now - since } else { Duration::MAX };
-            let waiting_for =
-                waiting_for.map(|waiting| sanitize_within(&waiting, MAX_ROLLOUT_REASON));
+            let waiting_for = waiting_for.map(|waiting| shorten(&waiting, MAX_ROLLOUT_REASON));
             nodes.insert(node, NodeHealth { instance, waiting_for, ready_for, disrupted });
         }
         self.ready = known.map(|_| still);

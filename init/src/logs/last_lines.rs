@@ -2,8 +2,13 @@
 
 use std::collections::VecDeque;
 
+use muster_types::text::shorten;
+
 /// Longest line kept, in bytes; the rest of a longer one is dropped.
 const MAX_LINE: usize = 2048;
+
+/// klog ends a line so if the value has several lines. Each of them follows after a tab, and then ` >`.
+const VALUE_START: &str = "=<";
 
 /// The last `keep` lines of an output, in bounded memory.
 #[derive(Debug)]
@@ -13,11 +18,19 @@ pub struct LastLines {
     open: Vec<u8>,
     /// The present line belongs to a usage text after an error.
     is_in_usage: bool,
+    /// The last line has begun a value of klog that has several lines.
+    is_in_value: bool,
 }
 
 impl LastLines {
     pub fn new(keep: usize) -> Self {
-        Self { keep, lines: VecDeque::with_capacity(keep), open: Vec::new(), is_in_usage: false }
+        Self {
+            keep,
+            lines: VecDeque::with_capacity(keep),
+            open: Vec::new(),
+            is_in_usage: false,
+            is_in_value: false,
+        }
     }
 
     /// Adds the next chunk of the output. A chunk may end in the middle of a line or a character.
@@ -42,6 +55,9 @@ impl LastLines {
         let text = String::from_utf8_lossy(&self.open);
         let text = text.replace(|c: char| !muster_types::text::is_safe(c) && c != '\t', "");
         self.open.clear();
+        if self.continue_value(&text) {
+            return;
+        }
         // A frame of a stack of Go is a function and its place. Hundreds may follow the cause of a crash.
         if text.starts_with('\t') && [".go:", ".s:"].iter().any(|end| text.contains(end)) {
             self.lines.pop_back();
@@ -62,7 +78,28 @@ impl LastLines {
         if self.lines.len() == self.keep {
             self.lines.pop_front();
         }
+        self.is_in_value = text.ends_with(VALUE_START);
         self.lines.push_back(text);
+    }
+
+    /// Joins the lines of a value of klog to the line with its key. Returns false for any other line.
+    fn continue_value(&mut self, text: &str) -> bool {
+        let is_in_value = std::mem::take(&mut self.is_in_value);
+        let Some(last) = self.lines.back_mut().filter(|_| is_in_value) else { return false };
+        let joined = if let Some(part) = text.strip_prefix('\t') {
+            self.is_in_value = true;
+            match last.strip_suffix(VALUE_START) {
+                Some(key) => format!("{key}=\"{}", part.trim()),
+                None => format!("{} {}", last.trim_end(), part.trim()),
+            }
+        } else if let Some(other_keys) = text.strip_prefix(" >") {
+            self.is_in_value = other_keys.ends_with(VALUE_START);
+            format!("{}\"{other_keys}", last.trim_end())
+        } else {
+            return false;
+        };
+        *last = shorten(&joined, MAX_LINE);
+        true
     }
 }
 
@@ -92,6 +129,27 @@ mod tests {
         assert_eq!(last("Error: wrong\nUsage:\n  a\n\nMisc flags:\n  --b\n"), ["Error: wrong"]);
         assert_eq!(last("warning\nUsage:\n  --flag  text\nwrong\n"), ["wrong"]);
         assert_eq!(last("Error: wrong\nUsage:\n  a\nlater\n  detail\n"), ["  detail"]);
+    }
+
+    /// The bug: the error of an API server was `"command failed" err=<`.
+    #[test]
+    fn a_value_of_klog_with_several_lines_is_one_line() {
+        let last = |value: &str| {
+            let mut lines = LastLines::new(2);
+            lines.feed(
+                format!("E1 a.go:7] \"failed\" err=<\n{value} > b=<\n\tc\n >\nd\n").as_bytes(),
+            );
+            lines.finish()
+        };
+        assert_eq!(
+            last("\tcannot read\n\t\n\t  main.go:7: wrong\n"),
+            [r#"E1 a.go:7] "failed" err="cannot read main.go:7: wrong" b="c""#, "d"]
+        );
+        let long = &last(&format!("\tfirst\n{}\tlast\n", "\tfiller\n".repeat(999)))[0];
+        assert!(
+            long.len() <= MAX_LINE && long.contains("first") && long.contains("last"),
+            "{long}"
+        );
     }
 
     #[test]

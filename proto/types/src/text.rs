@@ -12,12 +12,28 @@ const MAX_LINE: usize = 512;
 const MAX_LISTED: usize = 8;
 
 /// One line of at most 512 bytes: control characters and those that change the direction
-/// of writing become spaces.
+/// of writing become spaces. A longer text is [shortened](shorten).
 pub fn sanitize(text: &str) -> String {
-    sanitize_within(text, MAX_LINE)
+    shorten(text, MAX_LINE)
 }
 
-/// Like [`sanitize`], with at most `max` bytes.
+/// Like [`sanitize`], with at most `max` bytes. A longer text loses whole words in its middle: an error begins with what
+/// was tried, and ends with the cause.
+pub fn shorten(text: &str, max: usize) -> String {
+    const GAP: &str = " … ";
+    if text.len() <= max {
+        return sanitize_within(text, max);
+    }
+    let room = max.saturating_sub(GAP.len());
+    let head = &text[..text.floor_char_boundary(room / 2)];
+    let Some((head, _)) = head.rsplit_once(' ') else { return sanitize_within(text, max) };
+    let tail = &text[text.ceil_char_boundary(text.len() - (room - head.len()))..];
+    let tail = tail.split_once(' ').map_or("", |(_, words)| words);
+    sanitize_within([head, GAP, tail].concat().trim_end(), max)
+}
+
+/// Like [`sanitize`], but keeps the first `max` bytes. The replicated state applies this rule, so a change needs a feature
+/// level.
 pub fn sanitize_within(text: &str, max: usize) -> String {
     let mut line = String::new();
     for c in text.chars().map(|c| if is_safe(c) { c } else { ' ' }) {
@@ -108,6 +124,18 @@ mod tests {
         assert_eq!(sanitize(&"x".repeat(100_000)).len(), MAX_LINE);
         let cut = sanitize(&"€".repeat(1000));
         assert!(cut.len() <= MAX_LINE && cut.chars().all(|c| c == '€'), "{cut}");
+    }
+
+    #[test]
+    fn a_long_error_keeps_whole_words_of_its_start_and_of_its_cause() {
+        let error = format!("cannot start: {}no such file", "wählen\tund wählen ".repeat(99));
+        for max in 40..200 {
+            let short = shorten(&error, max);
+            assert!(short.len() <= max && short.starts_with("cannot start: "), "{short}");
+            assert!(short.ends_with(" no such file") && shorten(&short, max) == short, "{short}");
+            let is_whole = |word| word == "…" || error.split([' ', '\t']).any(|own| own == word);
+            assert!(short.split(' ').all(is_whole), "{short}");
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use muster_state::rollout::{
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome};
 use muster_types::error::chain;
+use muster_types::text::sanitize;
 use muster_types::{NodeId, NodeName};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -255,6 +256,11 @@ async fn commit(
     {
         return Ok(false);
     }
+    // The state would cut a long reason in mid-word, and drop the cause at its end.
+    let step = match step {
+        RolloutStep::Halt { reason } => RolloutStep::Halt { reason: sanitize(&reason) },
+        other => other,
+    };
     log_step(state, rollout, &step);
     let step = StepRollout { rollout: rollout.id, step };
     let outcome = group.propose(Command::StepRollout(step)).await?;

@@ -7,7 +7,7 @@ use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 use muster_types::UnixMillis;
-use muster_types::text::sanitize;
+use muster_types::text::sanitize_within;
 
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
@@ -38,7 +38,10 @@ impl FromStr for MaintenanceWindow {
 
     /// Parses days, hours, and a time zone of the IANA database (UTC if there is none).
     fn from_str(text: &str) -> Result<Self, WindowError> {
-        let error = |problem| WindowError { text: sanitize(text), problem };
+        let error = |problem| WindowError {
+            text: sanitize_within(text, crate::limits::MAX_ROLLOUT_REASON),
+            problem,
+        };
         let words: Vec<_> = text.split_ascii_whitespace().collect();
         let (days, hours, zone) = match words[..] {
             [days, hours] => (days, hours, "UTC"),

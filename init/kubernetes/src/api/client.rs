@@ -244,6 +244,12 @@ fn reason(status: &Status) -> String {
     let lines = status.message.lines();
     let mut parts: Vec<_> =
         lines.filter_map(|line| line.strip_prefix("[-]")?.split(':').next()).collect();
+    // A server that starts lists each of its dozens of hooks.
+    let is_hook = |part: &&str| part.starts_with("poststarthook/");
+    if parts.iter().copied().filter(is_hook).count() > 1 {
+        parts.retain(|part| !is_hook(part));
+        parts.push("it is still starting");
+    }
     if parts.is_empty() {
         let causes = status.details.iter().flat_map(|details| &details.causes);
         let messages = iter::once(&status.message).chain(causes.map(|cause| &cause.message));

@@ -246,14 +246,18 @@ async fn a_call_waits_for_a_busy_server_but_not_for_long_and_a_probe_not_at_all(
         let status =
             json!({"code": 429, "message": "No.", "details": {"causes": [{"message": "b"}]}});
         server.asked("/b").await.reply(429, "retry-after: 60\r\n", &status.to_string()).await;
-        let checks = "[+]ping ok\n[-]etcd failed: reason withheld\n";
+        let checks = "[+]ping ok\n[-]etcd failed: reason withheld\n\
+                      [-]poststarthook/a failed: reason withheld\n[-]poststarthook/b failed: reason withheld\n";
         server.asked("/readyz").await.reply(500, "retry-after: 1\r\n", checks).await;
     };
     let calls = async {
         assert_eq!(client.get("/a").await.unwrap(), 7);
         assert_eq!(client.get("/b").await.unwrap_err().to_string(), "429 Too Many Requests: No; b");
         let error = client.probe("/readyz", Duration::from_mins(1)).await.unwrap_err();
-        assert_eq!(error.to_string(), "500 Internal Server Error: etcd failed");
+        assert_eq!(
+            error.to_string(),
+            "500 Internal Server Error: etcd failed; it is still starting"
+        );
     };
     tokio::join!(Box::pin(script), Box::pin(calls));
 }
