@@ -14,6 +14,7 @@ use muster_messages::node::{ConfigFile, FetchConfigReply};
 use muster_messages::operator as wire;
 use muster_os::paths::is_muster_os;
 use muster_state::{ClusterState, ConfigRevision};
+use muster_types::kubernetes::API_SERVER;
 use muster_types::{ConfigFiles, ConfigVersion, NodeName, Role, UnixMillis};
 use muster_units::settings::{MachineSettings, ManagedResource, ResourceContent};
 use tokio::sync::watch;
@@ -143,7 +144,7 @@ pub fn resources(settings: NodeSettings, has_kubernetes: bool) -> MachineSetting
 }
 
 /// Returns the reason why this machine must not have a file.
-fn refusal(path: &Path, file: &ManagedFile) -> Option<String> {
+pub(super) fn refusal(path: &Path, file: &ManagedFile) -> Option<String> {
     muster_os::managed_files::refusal(path, file.mode).filter(|_| is_muster_os())
 }
 
@@ -198,7 +199,16 @@ pub fn ineffective(
         (path, format!("has no effect{except}: it is managed by the host, which is not Muster OS"))
     });
     let reasons = reasons.chain(shutdown_without_logind(settings).filter(|_| has_kubernetes));
+    let reasons = reasons.chain(oidc_algorithms(settings).filter(|_| role == Role::ControlPlane));
     reasons.chain(settings.telemetry.ineffective()).chain(of_host).collect()
+}
+
+/// Returns the flag for OIDC that has no field in the API server's file for authentication.
+fn oidc_algorithms(settings: &NodeSettings) -> Option<(String, String)> {
+    settings.kubernetes.flags.get(API_SERVER)?.get("oidc-signing-algs")?;
+    let why =
+        "has no effect from Kubernetes 1.32: the issuer may sign with any asymmetric algorithm";
+    Some(("cluster.apiServer.extraArgs.oidc-signing-algs".to_owned(), why.to_owned()))
 }
 
 /// Returns kubelet's settings for a graceful shutdown, if it cannot ask systemd-logind to delay one.

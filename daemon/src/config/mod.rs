@@ -2,6 +2,7 @@
 //! this machine's settings ([`settings`]), and ends trials while this node leads ([`trial`]).
 
 pub mod agreed;
+mod held_files;
 pub mod host;
 pub mod own_hold;
 pub mod registries;
@@ -9,5 +10,6 @@ pub(crate) mod role_settings;
 pub mod settings;
 pub mod source;
 pub mod trial;
+pub mod unit_turn;
 pub(crate) mod voters;
 pub mod worker_file;

@@ -14,14 +14,17 @@ use muster_units::settings::{
     ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
 };
 use ring::digest::{SHA256, digest};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::config::agreed::{self, AgreedConfig, ConfigReceiver, ParsedConfig};
+use crate::config::held_files;
 use crate::config::host::HostSettings;
 use crate::config::registries;
 use crate::config::worker_file::WorkerFile;
+use crate::machine::kept_settings::SettingsByUnit;
 use crate::machine::state_dir::StateDir;
 use crate::process::clock;
 use crate::status::{ConfigStatus, NodeStatus, StatusWriter};
@@ -44,6 +47,8 @@ pub struct SettingsController {
     pub state_dir: PathBuf,
     pub has_kubernetes: bool,
     pub current: ConfigReceiver,
+    /// The files of these units stay as they are until their turn.
+    pub kept: watch::Receiver<SettingsByUnit>,
     pub status: StatusWriter,
     /// Only on Muster OS.
     pub host: Option<HostSettings>,
@@ -81,7 +86,8 @@ impl SettingsController {
             // A trial whose time is over does not begin again while the leader has yet to end it.
             let is_connected =
                 status.version == desired.version && self.status.reader().get(is_connected);
-            let wanted = desired.clone();
+            let kept = self.kept.borrow_and_update().clone();
+            let wanted = self.with_held_files(&desired, last_read.as_deref(), &kept);
             let unclaimed = acquire(&mut claim).err();
             let pass = tokio::task::spawn_blocking(move || {
                 let found = match unclaimed {
@@ -110,14 +116,32 @@ impl SettingsController {
             others.extend(host_problems);
             others.extend(unreadable.clone().map(|why| (String::new(), why)));
             update(&mut status, found, others);
+            status.written_files = Arc::new(held_files::of_next_starts(&kept, &status));
             self.status.set_config(status.clone());
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 Ok(()) = self.current.changed() => {}
+                Ok(()) = self.kept.changed() => {}
                 () = sleep(interval) => {}
             }
         }
+    }
+
+    /// Returns the settings to make now: a unit that keeps its settings keeps its files too.
+    fn with_held_files(
+        &self,
+        desired: &DesiredSettings,
+        current: Option<&AgreedConfig>,
+        kept: &SettingsByUnit,
+    ) -> DesiredSettings {
+        let mut wanted = desired.clone();
+        if self.has_kubernetes {
+            let config = current.and_then(|current| current.config.as_ref().ok());
+            let own = config.map_or_default(|config| config.settings(&self.name, self.role));
+            held_files::apply(&own, kept, &mut wanted);
+        }
+        wanted
     }
 
     /// Applies the settings that only Muster OS has, and returns their problems.
@@ -177,7 +201,11 @@ impl SettingsController {
         let settings = config.settings(&self.name, self.role);
         (status.snapshots, status.telemetry) =
             (settings.snapshots, settings.telemetry.clone().into());
-        status.documents = settings.kubernetes.documents.clone();
+        status.documents = settings.unit_documents();
+        let before = current.fallback.as_ref().filter(|_| fallback.is_none());
+        let before = before.and_then(|before| before.config.as_ref().ok());
+        status.before_trial = before
+            .map_or_default(|before| held_files::by_unit(&before.settings(&self.name, self.role)));
         status.registry_logins = registries::logins(&settings.kubernetes);
         status.mirrors.clone_from(&settings.kubernetes.mirrors);
         // Readers see the digest, and could guess a short secret by it.
@@ -266,7 +294,6 @@ mod tests {
     use muster_messages::node::ConfigFallback;
 
     use muster_messages::node::{ConfigFile, FetchConfigReply};
-    use tokio::sync::watch;
 
     use super::*;
 
@@ -345,6 +372,7 @@ mod tests {
             state_dir: state_dir.to_owned(),
             has_kubernetes: false,
             current: watch::channel(Some(Arc::new(current.into()))).1,
+            kept: watch::Sender::default().subscribe(),
             status: StatusWriter::new(None, Vec::new()),
             host: None,
             worker_file: None,

@@ -44,6 +44,7 @@ pub use self::left_releases::LeftReleases;
 use self::order::{Order, OrderKind, Switch, TrialVerdict};
 use self::stages::Stages;
 use self::upgrade::{NodeUpgrader, TrialReadiness, UpgradeOrder};
+use crate::machine::kept_settings;
 use crate::machine::node_paths::NodePaths;
 use crate::membership::node_reset::check_kernel;
 use crate::releases::NodeReleases;
@@ -276,6 +277,7 @@ impl DisruptionExecutor {
 
     fn restart_node(&self, order: &Order) -> DisruptionProgress {
         self.once_permitted(order, || {
+            kept_settings::release_at_next_start(&self.paths.state_dir);
             if !self.restart.send_replace(true) {
                 info!(rollout = order.rollout(), "a rollout restarts musterd");
             }
@@ -350,6 +352,7 @@ impl DisruptionExecutor {
             UnitStep::Restart => self.once_permitted(order, || {
                 info!(rollout = order.rollout(), unit = %name, "a rollout restarts a unit");
                 *last = Some(UnitRestart { attempt: order.attempt, pid });
+                orders.give_turn(name);
                 orders.restart(name);
             }),
             UnitStep::Wait => DisruptionProgress::Working,

@@ -15,6 +15,7 @@ use tracing::info;
 use super::drain;
 use super::job::{Attempt, DisruptionProgress, Job};
 use crate::machine::hooks::HookProgram;
+use crate::machine::kept_settings::release_at_next_start;
 use crate::machine::node_paths::NodePaths;
 use crate::membership::node_reset::driver_action;
 
@@ -89,7 +90,7 @@ pub(super) async fn proceed(
                     DisruptionProgress::Working
                 }
                 (DisruptionProgress::Done, DisruptionProgress::Done) => {
-                    last.poll(attempt, end_boot(paths.config_dir.clone(), action))
+                    last.poll(attempt, end_boot(paths.clone(), action))
                 }
                 (DisruptionProgress::Done, cancelled) => last.poll(attempt, async { cancelled }),
                 (progress, _) => progress,
@@ -121,7 +122,14 @@ async fn switch(config_dir: &Path, (path, record): (PathBuf, String), os: &str) 
     run_driver(config_dir, "apply", os).await
 }
 
-async fn end_boot(config_dir: PathBuf, action: PowerAction) -> DisruptionProgress {
+async fn end_boot(paths: NodePaths, action: PowerAction) -> DisruptionProgress {
+    let NodePaths { config_dir, state_dir, .. } = paths;
+    // Machines that are switched off may all come back at once, so only a reboot is the turn of the units.
+    if action == PowerAction::Reboot
+        && let Err(error) = spawn_blocking(move || release_at_next_start(&state_dir)).await
+    {
+        return DisruptionProgress::Failed(chain(&error));
+    }
     let action = driver_action(action);
     info!(action, "a rollout calls the driver of this machine");
     let driver = match driver(&config_dir) {

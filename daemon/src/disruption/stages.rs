@@ -153,6 +153,7 @@ impl Stages {
         let restart_with = |stage| {
             (self.select)(stage)?;
             for unit in processes.keys() {
+                orders.give_turn(*unit);
                 orders.restart(*unit);
             }
             anyhow::Ok(())

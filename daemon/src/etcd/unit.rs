@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use muster_kubernetes::spec::UnitSettings;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
 use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdPeer, InitialClusterState};
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, VersionText};
-use muster_units::units::ProgramVersion;
 use muster_units::units::etcd::client::snapshot::SnapshotDigest;
 use muster_units::units::etcd::dir::EtcdDir;
 use muster_units::units::etcd::restore::install_staged;
@@ -18,10 +18,12 @@ use muster_units::units::etcd::{
     CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
     InitialCluster, InstalledEtcdProgram, NAME, TrustedAuthorities,
 };
+use muster_units::units::{ProgramVersion, UnitStatus};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::agreed;
+use crate::config::unit_turn::UnitTurn;
 use crate::etcd::live_restore::files::RestoreFiles;
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::pki::certificate::ips;
@@ -68,6 +70,8 @@ pub struct EtcdUnitController {
     pub unit: UnitStatusWriter,
     /// Operators' orders about the unit.
     pub orders: UnitOrderWatcher,
+    /// Decides when the unit takes new flags.
+    pub turn: UnitTurn,
     /// Publishes the report for the etcd plan.
     pub status: StatusWriter,
 }
@@ -103,7 +107,6 @@ impl EtcdUnitController {
         let (mut leaves, mut last_spec) = (None, None);
         let mut restarts = self.orders.get().restarts;
         let (steps, mut was_stopped) = (ClockStepDetector::watch(), false);
-        let mut config_version = None;
         loop {
             let order = self.orders.get();
             // The restart of a stopped etcd is its start.
@@ -111,11 +114,8 @@ impl EtcdUnitController {
                 restarts = order.restarts;
             }
             let state = Arc::clone(&states.borrow_and_update());
-            if config_version.replace(state.config_version()) != Some(state.config_version())
-                && let Ok(config) = agreed::of_state(&state)
-            {
-                self.handle.set_extra_flags(config.etcd_flags());
-            }
+            let before = unit.borrow().unit.clone();
+            self.choose_flags(&state, order, &before).await;
             let assignment = state.etcd().assignment(&self.group.me());
             // Before the unit follows: it must not count as ready for a former assignment.
             if let Some(blocked) = blocked(&assignment, None) {
@@ -161,6 +161,19 @@ impl EtcdUnitController {
             info!("no leader has confirmed the Raft log; etcd no longer waits for that");
         }
         self.group.note_etcd_start();
+    }
+
+    /// Sets the operator's flags for the next start.
+    async fn choose_flags(&mut self, state: &ClusterState, order: UnitOrder, status: &UnitStatus) {
+        let started = self.handle.started_flags();
+        let started = started.map(|flags| UnitSettings { flags, ..UnitSettings::default() });
+        // Only a rollout or an operator restarts a running etcd. One that fails takes its repair at its next start.
+        self.turn.follow(order, status, started).await;
+        if let Some(kept) = self.turn.kept() {
+            self.handle.set_extra_flags(kept.flags.clone());
+        } else if let Ok(config) = agreed::of_state(state) {
+            self.handle.set_extra_flags(config.etcd_flags());
+        }
     }
 
     /// Restarts etcd if an operator has ordered it since the last time.

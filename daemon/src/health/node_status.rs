@@ -247,7 +247,7 @@ fn config_message(
     for unit in &outdated_units {
         status.problems.insert(
             unit.clone(),
-            "runs with earlier flags until `musterctl config rollout`".to_owned(),
+            "runs with earlier flags or files until `musterctl config rollout`".to_owned(),
         );
     }
     if status.needs_reboot {

@@ -47,10 +47,10 @@ use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceiver};
-use muster_kubernetes::units::{self, StartDependency, SupervisedUnit};
+use muster_kubernetes::units::{self, StartDependency, SupervisedUnit, UnitDefinition};
 use muster_kubernetes::{last_network, preflight, removal};
 use muster_types::error::chain;
-use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY};
+use muster_types::kubernetes::{API_SERVER, ClusterNetwork, KUBELET, PROXY, UNITS};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
 use muster_units::units::ProgramVersion;
@@ -70,6 +70,7 @@ use self::saved_spec::SavedSpec;
 use self::source::SpecSource;
 use self::unit::UnitController;
 use crate::config::agreed::ConfigReceiver;
+use crate::config::unit_turn::UnitTurn;
 use crate::disruption::kubernetes::select_programs;
 use crate::disruption::participant::Participant;
 use crate::pki::kubernetes_keys::NodeKeys;
@@ -150,6 +151,7 @@ impl KubernetesController {
         metadata_filter::start(host, specs, status.clone(), &mut controllers).await;
         let node = Arc::clone(&self.node);
         network_policy::start(host, specs, nodes, node, status, &mut controllers).await;
+        self.release_other_units(&shared).await;
         self.start_units(&shared, &mut supervisors, &mut controllers, &stop);
         let runtime = self.start_runtime(&shared.host, &mut controllers);
         self.status.set_kubernetes_specs(shared.specs.clone());
@@ -173,6 +175,10 @@ impl KubernetesController {
             let saved = SavedSpec::in_directory(&self.node.paths.state_dir);
             if let Ok(Err(error)) = spawn_blocking(move || saved.delete()).await {
                 warn!(error = chain(&error), "cannot delete kubelet's saved certificates");
+            }
+            // They have secrets.
+            for unit in UNITS {
+                self.node.kept_settings.release(unit.name).await;
             }
             for error in removal::clean_up(host, spec).await {
                 error!(error = chain(&error), "Kubernetes is not cleaned up; reboot this machine");
@@ -338,6 +344,7 @@ impl KubernetesController {
             trust: trust.clone(),
             status: status.clone(),
             orders: self.node.orders.clone(),
+            kept: self.node.kept_settings.clone(),
         };
         tasks.spawn("pod-network", pod_network.run());
         if muster_os::paths::is_muster_os() {
@@ -372,6 +379,21 @@ impl KubernetesController {
         }
     }
 
+    fn own_units(&self, shared: &Shared) -> Vec<&'static UnitDefinition> {
+        let definitions = units::of_node(self.node.role, &shared.specs.borrow().network);
+        definitions.filter(|unit| shared.host.runs(unit.name.as_str())).collect()
+    }
+
+    /// Forgets the settings of units that this node no longer runs. They would hold their files for good.
+    async fn release_other_units(&self, shared: &Shared) {
+        let own = self.own_units(shared);
+        for other in
+            UNITS.iter().filter(|row| own.iter().all(|unit| unit.name.as_str() != row.name))
+        {
+            self.node.kept_settings.release(other.name).await;
+        }
+    }
+
     fn start_units(
         &self,
         shared: &Shared,
@@ -379,10 +401,13 @@ impl KubernetesController {
         controllers: &mut CriticalTasks,
         stop: &CancellationToken,
     ) {
-        let definitions = units::of_node(self.node.role, &shared.specs.borrow().network);
-        for definition in definitions.filter(|unit| shared.host.runs(unit.name.as_str())) {
+        for definition in self.own_units(shared) {
+            let kept = self.node.kept_settings.clone();
+            let turn = UnitTurn::new(definition.name, kept, self.status.reader());
+            let Shared { host, specs, balancer, .. } = shared;
+            let settings = turn.source(specs.clone());
             let (unit, supervisor) =
-                SupervisedUnit::new(definition, &shared.host, &shared.specs, &shared.balancer);
+                SupervisedUnit::new(definition, host, specs, settings, balancer);
             let (name, nodes) = (definition.name, shared.nodes.clone());
             self.node.add_log(name, unit.log.clone());
             let (sender, obstacle) = watch::channel(None);
@@ -418,6 +443,7 @@ impl KubernetesController {
                 balancer: shared.balancer.clone(),
                 keys: shared.keys.clone(),
                 orders: self.node.orders.watch(name),
+                turn,
                 writer: self.status.register_unit(name),
                 status: self.status.clone(),
             };
@@ -484,7 +510,7 @@ async fn follow_spec(
         status.set_kubernetes_waiting(BuiltinKubernetesService::Certificates, problem.as_deref());
         if let Ok(spec) = current {
             specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
-            // Only a start reads the authorities and the flags, which may have changed while this node was off.
+            // Only a start reads the authorities, which may have changed while this node was off.
             if std::mem::take(&mut uses_saved) {
                 let units = [KUBELET, PROXY].map(UnitName::new).into_iter();
                 units

@@ -17,13 +17,14 @@ use muster_kubernetes::shutdown::stop_stray_pods;
 use muster_kubernetes::spec::SpecReceiver;
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
-use muster_types::kubernetes::PROXY;
+use muster_types::kubernetes::{KUBELET, PROXY};
 use muster_units::units::{UnitName, UnitPhase};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
+use crate::machine::kept_settings::KeptSettings;
 use crate::status::unit_orders::UnitOrders;
 use crate::status::{BuiltinKubernetesService, StatusWriter};
 
@@ -41,6 +42,7 @@ pub(super) struct PodNetworkController {
     pub(super) trust: watch::Receiver<Arc<ClusterTrust>>,
     pub(super) status: StatusWriter,
     pub(super) orders: UnitOrders,
+    pub(super) kept: KeptSettings,
 }
 
 /// The last inputs and results. Only a repair repeats a step whose inputs are the same.
@@ -67,6 +69,7 @@ impl PodNetworkController {
                 repair_at = Instant::now() + REPAIR_INTERVAL;
             }
             let started = self.status.reader().get(|node| node.kubernetes.started_pod_network);
+            let started = started.or_else(|| Some(self.kept.get(KUBELET)?.pod_network));
             let local = LocalNetwork::new(&self.specs.borrow_and_update(), started);
             let trust = Arc::clone(&self.trust.borrow_and_update());
             let plan = self.plan(&local, &trust);

@@ -130,11 +130,12 @@ impl SpecSource {
             self.config.borrow().as_ref().and_then(|config| config.fallback.as_ref())
         {
             let Ok(before) = &fallback.config else { return };
-            let before = before.settings(&self.node.name, self.node.role).kubernetes;
+            let before = before.settings(&self.node.name, self.node.role);
+            spec.documents = before.unit_documents();
+            let before = before.kubernetes;
             spec.registry_logins = registries::logins(&before);
             (spec.flags, spec.pod_network) = (before.flags, before.pod_network);
             spec.enforces_policies = spec.network.enforces_policies(before.network_policy);
-            spec.documents = before.documents;
         }
         if self.last_saved.as_ref() == Some(&spec) {
             return;
@@ -289,6 +290,7 @@ impl SpecSource {
             .ok_or("the cluster's configuration is not known yet")?;
         let config = current.config.clone()?;
         let mut settings = config.settings(&self.node.name, self.node.role);
+        settings.kubernetes.documents = settings.unit_documents();
         settings.kubernetes.cert_sans = config.cert_sans();
         Ok(self.settings.insert(settings.kubernetes).clone())
     }

@@ -12,6 +12,7 @@ use muster_units::units::UnitName;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::config::unit_turn::UnitTurn;
 use crate::pki::kubernetes_keys::NodeKeys;
 use crate::process::tick::next_tick;
 use crate::status::unit_orders::UnitOrderWatcher;
@@ -38,6 +39,7 @@ pub(super) struct UnitController {
     pub(super) balancer: ApiServerBalancer,
     pub(super) keys: watch::Receiver<Option<NodeKeys>>,
     pub(super) orders: UnitOrderWatcher,
+    pub(super) turn: UnitTurn,
     pub(super) writer: UnitStatusWriter,
     pub(super) status: StatusWriter,
 }
@@ -66,6 +68,7 @@ impl UnitController {
             };
             let was_started = std::mem::replace(&mut is_started, blocked.is_none());
             let status = statuses.borrow_and_update().clone();
+            let needs_repair = self.turn.follow(order, &status, unit.started_settings()).await;
             self.writer.publish(PublishedUnit { status, blocked, leaves: self.leaves() });
             self.status.set_started_flags(name, unit.started_flags());
             if name.as_str() == KUBELET {
@@ -77,7 +80,7 @@ impl UnitController {
             match (was_started, is_started) {
                 (false, true) => unit.start().await?,
                 (true, false) => unit.supervisor.stop().await?,
-                (true, true) if must_restart => unit.supervisor.restart().await?,
+                (true, true) if must_restart || needs_repair => unit.supervisor.restart().await?,
                 _ => {}
             }
             tokio::select! {

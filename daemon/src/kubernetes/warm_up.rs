@@ -12,7 +12,7 @@ use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::runtime::ContainerRuntime;
-use muster_kubernetes::spec::NodeSpec;
+use muster_kubernetes::spec::{NodeSpec, UnitSettings};
 use muster_kubernetes::units::SupervisedUnit;
 use muster_kubernetes::{preflight, units};
 use muster_types::kubernetes::CONTAINERD;
@@ -53,8 +53,14 @@ impl WarmUp {
         let Some(containerd) = all.find(|unit| unit.name.as_str() == CONTAINERD) else { return };
         let spec = spec_without_keys(name, role, Ipv4Addr::UNSPECIFIED.into(), file.network);
         let (_sender, specs) = watch::channel::<Arc<NodeSpec>>(Arc::new(spec));
-        let (unit, supervisor) =
-            SupervisedUnit::new(containerd, &host, &specs, &ApiServerBalancer::new(&specs));
+        let settings = Arc::new(UnitSettings::default());
+        let (unit, supervisor) = SupervisedUnit::new(
+            containerd,
+            &host,
+            &specs,
+            settings,
+            &ApiServerBalancer::new(&specs),
+        );
         let import = async {
             let mut status = unit.status();
             unit.start().await.ok()?;

@@ -14,6 +14,7 @@ use muster_types::error::chain;
 use tracing::warn;
 
 use crate::disruption::layer;
+use crate::machine::kept_settings;
 use crate::process::fatal::FatalError;
 use crate::process::version::VERSION;
 use crate::releases::NodeReleases;
@@ -35,7 +36,13 @@ pub(super) fn complete(state_dir: &Path, has_kubernetes: bool) -> Result<(), Fat
             warn!(reason, "cannot record the running image");
         }
     }
-    let status = slots.status().ok().filter(|status| status.slot != BootSlot::Installed);
+    let status = slots.status().ok();
+    // An upgrade is the turn of all units. It has checked their current flags, and the former release may not have kept
+    // their settings up to date.
+    if status.as_ref().is_some_and(|status| matches!(status.phase, BootPhase::OnTrial { .. })) {
+        kept_settings::release_at_next_start(state_dir);
+    }
+    let status = status.filter(|status| status.slot != BootSlot::Installed);
     let Some((release, phase)) = status.and_then(|status| Some((status.digest?, status.phase)))
     else {
         return Ok(());

@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use muster_config::{RequiredDevices, SnapshotSchedule, TelemetrySettings};
 use muster_kubernetes::registry_logins::RegistryLogins;
+use muster_kubernetes::spec::UnitSettings;
 use muster_types::kubernetes::CommandLineFlags;
-use muster_types::{ConfigVersion, UnitDocuments, UnixMillis};
+use muster_types::{ConfigVersion, UnitDocuments, UnitFiles, UnixMillis};
+
+use crate::machine::kept_settings::SettingsByUnit;
 
 /// State of the settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,6 +23,10 @@ pub struct ConfigStatus {
     pub pod_network: muster_types::pod_network::PodNetworkSettings,
     /// The documents that it has for the units.
     pub documents: UnitDocuments,
+    /// The settings that each unit had before it; empty unless it is on trial.
+    pub before_trial: SettingsByUnit,
+    /// For each unit whose settings are known: the files for its next start, as they were last written.
+    pub written_files: Arc<BTreeMap<&'static str, UnitFiles>>,
     /// Its credentials for registries.
     pub registry_logins: RegistryLogins,
     /// Its mirrors, by registry.
@@ -42,6 +49,15 @@ pub struct ConfigStatus {
     pub problems: BTreeMap<String, String>,
     /// Settings that something else changed, with the time at which they were restored; the latest last.
     pub drift: VecDeque<(String, UnixMillis)>,
+}
+
+impl ConfigStatus {
+    /// Returns the settings of a unit in the applied version; `None` until they are known.
+    pub fn unit_settings(&self, unit: &str) -> Option<UnitSettings> {
+        let Self { flags, documents, pod_network, registry_logins, .. } = self;
+        let select = || UnitSettings::select(unit, flags, documents, *pod_network, registry_logins);
+        (!self.digest.is_empty()).then(select)
+    }
 }
 
 /// The progress of a part of the configuration that has a controller of its own.

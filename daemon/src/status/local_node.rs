@@ -14,6 +14,7 @@ use super::instances::CallerInstances;
 use super::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
 use super::unit_orders::UnitOrders;
 use super::{NodeStatus, StatusReader};
+use crate::machine::kept_settings::KeptSettings;
 use crate::machine::node_paths::NodePaths;
 
 /// Name of the daemon among the units.
@@ -33,6 +34,8 @@ pub struct LocalNode {
     pub status: StatusReader,
     /// Orders to stop, start and restart the units.
     pub orders: UnitOrders,
+    /// The settings that the units start with until their turn.
+    pub kept_settings: KeptSettings,
     /// Logs by the name of their unit.
     pub logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
     /// Instances of members that called this node.
@@ -58,6 +61,7 @@ impl LocalNode {
         Self {
             name,
             role,
+            kept_settings: KeptSettings::open(&paths.state_dir, role),
             paths: Arc::new(paths),
             endpoint,
             trust,

@@ -28,6 +28,8 @@ pub struct UnitOrder {
     pub is_final: bool,
     /// Number of restarts that operators have ordered.
     pub restarts: u64,
+    /// Number of times that the unit was told to take the current settings.
+    pub turns: u64,
 }
 
 /// The orders about all units of this node. Cloneable: the calls change them, the controllers watch.
@@ -56,6 +58,11 @@ impl UnitOrders {
             order.is_stopped = false;
             order.restarts += 1;
         });
+    }
+
+    /// Lets the next start of the unit take the current settings. Any other start has those of the last one.
+    pub fn give_turn(&self, unit: UnitName) {
+        self.change(unit, |order| order.turns += 1);
     }
 
     /// Returns a watcher of one unit's order.

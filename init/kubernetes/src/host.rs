@@ -92,6 +92,8 @@ pub struct KubernetesHost {
     pub(crate) containerd: Option<(ProgramVersion, &'static Path)>,
     /// The drop-ins on its disk that containerd accepts. Only the start of containerd reads them.
     pub(crate) drop_ins: Vec<String>,
+    /// The operator's file for authentication, or the CA of its OIDC issuer. Only the start of the API server reads it.
+    pub(crate) authentication_input: Option<String>,
     /// The resolver's configuration for pods, which cannot reach the stub of systemd-resolved.
     pub(crate) resolv_conf: &'static str,
     /// Region, zone and instance type, as the machine's platform reports them.
@@ -119,6 +121,7 @@ impl KubernetesHost {
             has_nftables: false,
             containerd: None,
             drop_ins: Vec::new(),
+            authentication_input: None,
             resolv_conf: if Path::new(resolved).exists() { resolved } else { "/etc/resolv.conf" },
             labels: BTreeMap::new(),
             provider_id: None,

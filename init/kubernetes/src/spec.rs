@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 pub(crate) use muster_types::dns::DNS_ADDRESSES;
 use muster_types::dns::DnsSettings;
-use muster_types::kubernetes::{ClusterNetwork, CommandLineFlags, UnitDescriptor};
+use muster_types::kubernetes::{
+    CONTAINERD, ClusterNetwork, CommandLineFlags, KUBELET, UnitDescriptor,
+};
 use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{NodeId, NodeName, Role, UnitDocuments};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -65,7 +68,68 @@ pub struct NodeSpec {
     pub registry_logins: RegistryLogins,
 }
 
+/// The operator's settings that one unit reads at its start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnitSettings {
+    pub flags: CommandLineFlags,
+    /// Only its own, with its files.
+    pub documents: UnitDocuments,
+    /// Only kubelet has them.
+    pub pod_network: PodNetworkSettings,
+    /// Only containerd has them.
+    pub registry_logins: RegistryLogins,
+}
+
+impl UnitSettings {
+    /// Selects the settings of a unit from those of its node.
+    pub fn select(
+        unit: &str,
+        flags: &BTreeMap<&'static str, CommandLineFlags>,
+        documents: &UnitDocuments,
+        pod_network: PodNetworkSettings,
+        registry_logins: &RegistryLogins,
+    ) -> Self {
+        let mut own = Self {
+            flags: flags.get(unit).cloned().unwrap_or_default(),
+            documents: documents.of_unit(unit),
+            ..Self::default()
+        };
+        match unit {
+            KUBELET => own.pod_network = pod_network,
+            CONTAINERD => own.registry_logins.clone_from(registry_logins),
+            _ => {}
+        }
+        own
+    }
+}
+
+/// Decides with which settings a unit starts. They may be earlier ones than those of the current spec.
+pub trait UnitSettingsSource: fmt::Debug + Send + Sync {
+    /// Returns the settings for a start that follows at once. Blocks until their files are on the disk.
+    fn for_next_start(&self) -> UnitSettings;
+}
+
+/// Every start has the same settings.
+impl UnitSettingsSource for UnitSettings {
+    fn for_next_start(&self) -> Self {
+        self.clone()
+    }
+}
+
 impl NodeSpec {
+    pub fn settings_of(&self, unit: &str) -> UnitSettings {
+        let Self { flags, documents, pod_network, registry_logins, .. } = self;
+        UnitSettings::select(unit, flags, documents, *pod_network, registry_logins)
+    }
+
+    /// Returns the spec from which one unit is rendered. It lacks the operator's settings of all other units.
+    pub(crate) fn with_settings(&self, unit: &'static str, settings: UnitSettings) -> Self {
+        let UnitSettings { flags, documents, pod_network, registry_logins } = settings;
+        let flags = [(unit, flags)].into();
+        Self { flags, pod_network, documents, registry_logins, ..self.clone() }
+    }
+
     /// Returns false for the spec of a restarted node that waits for its certificates.
     pub(crate) fn has_keys(&self) -> bool {
         !self.keys.0.is_empty()

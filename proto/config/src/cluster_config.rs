@@ -194,6 +194,16 @@ impl ClusterConfig {
         self
     }
 
+    /// Returns what all nodes share.
+    pub(super) fn without_patches(&self) -> Self {
+        Self { patches: Vec::new(), ..self.clone() }
+    }
+
+    /// Returns the names that patches list without a wildcard.
+    pub(super) fn patched_names(&self) -> impl Iterator<Item = &NodeName> {
+        self.patches.iter().flat_map(|(_, patches)| patches.names())
+    }
+
     pub fn list_rule(&self) -> ListRule {
         self.list_rule
     }

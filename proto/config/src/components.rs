@@ -24,6 +24,8 @@ pub(super) fn documents(tree: &YamlNode) -> UnitDocuments {
         admission: plugins(tree).map(|(name, config, _)| (name, config.to_string())).collect(),
         containerd: DROP_INS.find(tree).unwrap_or_default(),
         ignores_host_drop_ins: HOST_DROP_INS.find(tree) == Some(false),
+        // `NodeSettings::unit_documents` adds them.
+        files: BTreeMap::new(),
     }
 }
 
@@ -37,8 +39,14 @@ fn plugins(tree: &YamlNode) -> impl Iterator<Item = (String, Json, usize)> {
 
 /// Returns each setting of the documents as text, by its path.
 pub(super) fn values(documents: &UnitDocuments) -> BTreeMap<String, String> {
-    let UnitDocuments { kubelet, audit_policy, admission, containerd, ignores_host_drop_ins } =
-        documents;
+    let UnitDocuments {
+        kubelet,
+        audit_policy,
+        admission,
+        containerd,
+        ignores_host_drop_ins,
+        files: _,
+    } = documents;
     let fields: BTreeMap<String, Json> =
         kubelet.as_ref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let fields = fields.into_iter().map(|(name, value)| {

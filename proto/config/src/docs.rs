@@ -48,7 +48,7 @@ fn change(disturbs: ChangeImpact) -> &'static str {
         ChangeImpact::Live => "live",
         ChangeImpact::Restart(RestartTarget::Musterd) => "restarts musterd",
         ChangeImpact::Restart(RestartTarget::Etcd) => "restarts etcd",
-        ChangeImpact::Restart(RestartTarget::Kubernetes(_)) => "at the next start",
+        ChangeImpact::Restart(RestartTarget::Kubernetes(_)) => "with `config rollout`",
         ChangeImpact::Reboot => "reboots",
         ChangeImpact::BirthOnly => "fixed",
     }

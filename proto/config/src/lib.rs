@@ -71,6 +71,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unit_files;
 mod value;
 mod worker_settings;
 mod workers;

@@ -12,7 +12,7 @@ use super::api_access::remove_floating;
 use super::cluster_config::{ClusterConfig, NodeSettings};
 use super::field::{Content, FieldDefinition, Presence};
 use super::fields::CLUSTER_CONFIG;
-use super::fields::settings::SYSCTLS;
+use super::fields::settings::{FILES, SYSCTLS};
 use super::kubernetes::KubernetesSettings;
 use super::lists::{self, DIRECTIVE};
 use super::os::{HostConfig, MACHINE};
@@ -79,12 +79,17 @@ fn node_changes(
     let mut paths = differing(&before.written, &after.written);
     paths.retain(|path| !is_covered(path, |above| described.contains(above)));
     paths.extend(described);
+    let readers = [&before, &after].into_iter().flat_map(|own| own.settings.units_by_file(role));
+    let readers: BTreeMap<_, _> = readers
+        .map(|(file, unit)| (child_path(FILES.path(), &file.to_string_lossy()), unit))
+        .collect();
     let shown_before = before.shown();
     let shown_after = after.shown();
     let changes = paths.into_iter().map(|path| SettingChange {
         before: shown_before.get(&path).cloned(),
         after: shown_after.get(&path).cloned(),
         restarts: KubernetesSettings::unit_of(&path)
+            .or_else(|| readers.get(&path).copied())
             .or_else(|| HostConfig::needs_reboot(&path).then_some(MACHINE)),
         path,
     });

@@ -35,7 +35,7 @@ pub use operator_key::{OperatorKey, P256Point};
 pub use role::{OperatorRole, Role};
 pub use subnet::Subnet;
 pub use time::{DurationMillis, UnixMillis};
-pub use unit_documents::UnitDocuments;
+pub use unit_documents::{HOST_DROP_IN_DIR, UnitDocuments, UnitFile, UnitFiles};
 pub use version::{ConfigVersion, FeatureLevel, LogIndex, Timeline, VersionText};
 
 /// The files of a cluster's configuration: the text of each by its name.

@@ -35,6 +35,7 @@ mod settings;
 mod shutdown;
 mod status;
 mod tunnel;
+mod unit_files;
 mod upgrade;
 mod uploads;
 mod verify;

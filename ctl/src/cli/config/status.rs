@@ -15,7 +15,7 @@ use crate::clock::{format_span, rfc3339};
 use crate::output::{Printer, Render, or_dash, print_notice, shell_word, table};
 
 /// Remark on a unit that waits for its restart.
-const RESTART_PENDING: &str = "runs with earlier flags until `musterctl config rollout`";
+const RESTART_PENDING: &str = "runs with earlier flags or files until `musterctl config rollout`";
 const REBOOT_PENDING: &str =
     "runs with earlier settings until `musterctl config rollout` reboots it";
 

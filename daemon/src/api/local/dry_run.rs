@@ -97,6 +97,7 @@ impl NodeCalls {
             .get(|node| Some(node.kubernetes.specs.as_ref()?.borrow().network.clone()));
         let (Some(programs), Some(network)) = (&paths.kubernetes, network) else { return problems };
         let host = KubernetesHost::inspect(programs, &StateDir::kubernetes_in(&paths.state_dir));
+        let documents = settings.unit_documents();
         for unit in units::of_node(self.node.role, &network) {
             let flags =
                 &settings.kubernetes.flags.get(unit.name.as_str()).cloned().unwrap_or_default();
@@ -116,13 +117,8 @@ impl NodeCalls {
             }
             // With `criSocket` the node has no containerd of its own.
             if self.node.status.get(|node| node.units.contains_key(&unit.name))
-                && let Err((setting, why)) = units::check_documents(
-                    &host,
-                    unit.name.as_str(),
-                    &settings.kubernetes.documents,
-                    flags,
-                )
-                .await
+                && let Err((setting, why)) =
+                    units::check_documents(&host, unit.name.as_str(), &documents, flags).await
             {
                 problems.insert(format!("{} {setting}", unit.name), why);
             }

@@ -54,6 +54,9 @@ impl NodeCalls {
         let is_done: fn(&PublishedUnit, &PublishedUnit) -> bool = match request.action() {
             Action::Unspecified => return Err(Status::invalid_argument("no action is given")),
             Action::Start => {
+                if before.status.phase == UnitPhase::Stopped {
+                    self.node.orders.give_turn(name);
+                }
                 self.node.orders.start(name);
                 |_, now| now.status.pid.is_some()
             }
@@ -62,6 +65,7 @@ impl NodeCalls {
                 |_, now| now.blocked.is_some() && now.status.phase == UnitPhase::Stopped
             }
             Action::Restart => {
+                self.node.orders.give_turn(name);
                 self.node.orders.restart(name);
                 |before, now| now.status.pid.is_some() && now.status.pid != before.status.pid
             }

@@ -13,6 +13,7 @@ use muster_state::command::{ApplyConfig, ConfirmConfig};
 use muster_state::{
     AuditAction, AuditActor, ClusterState, Command, CommandOutcome, ConfigRevision,
 };
+use muster_types::kubernetes::CONTAINERD;
 use muster_types::text::{sanitize, short_lines};
 use muster_types::time::whole_millis;
 use muster_types::{ConfigFiles, ConfigVersion, DurationMillis, NodeName, Role, UnixMillis};
@@ -144,8 +145,13 @@ impl OperatorContext {
         check_oversights(state, &apply.files, &after.new_idle_deletions(&old))?;
         self.check_uploads(&old, &after)?;
         let manifests = [&*old, &after].map(ClusterConfig::manifests);
+        // A rollback must always be possible.
+        let is_stored = state.revisions().any(|stored| stored.files == apply.files);
         let comparison = tokio::task::spawn_blocking(move || {
             check_merged_lists(&old, &after, &nodes)?;
+            if !is_stored {
+                after.check_unit_files(&old, &nodes).map_err(Status::invalid_argument)?;
+            }
             Ok::<_, Status>((changes(&old, &after, &nodes), after.unused_patches(&nodes)))
         });
         let (changes, unused_patches) =
@@ -365,7 +371,11 @@ pub(super) fn config_status_of(node: wire::NodeStatusReply) -> wire::NodeConfigS
 
 fn units_with_new_flags(group: &wire::ConfigChanges) -> Vec<&'static str> {
     let set = group.changes.iter().filter(|change| change.after.is_some());
-    set.filter_map(|change| KubernetesSettings::unit_of(&change.path)).collect()
+    // Of the files that units read, only containerd's drop-ins can be checked before a start.
+    let of_file =
+        |change: &wire::ConfigChange| (change.restarts == CONTAINERD).then_some(CONTAINERD);
+    set.filter_map(|change| KubernetesSettings::unit_of(&change.path).or_else(|| of_file(change)))
+        .collect()
 }
 
 /// Returns the request with which the nodes check the current version.

@@ -19,6 +19,7 @@ use super::{JoinedAs, MemberRuntime, MemberTasks};
 use crate::api::hello::neighbours::NeighbourGreeter;
 use crate::api::operator::{self, OperatorContext};
 use crate::audit::file as audit_file;
+use crate::config::unit_turn::UnitTurn;
 use crate::config::{source, trial};
 use crate::disruption::participant::Participant;
 use crate::disruption::reprieve;
@@ -260,6 +261,7 @@ impl EtcdParts {
             restore,
             unit: status.register_unit(etcd::NAME),
             orders: node.orders.watch(etcd::NAME),
+            turn: UnitTurn::new(etcd::NAME, node.kept_settings.clone(), status.reader()),
             status: status.clone(),
         };
         tasks.spawn("etcd-unit", unit.run(stop.clone()));

@@ -339,6 +339,7 @@ impl MemberRuntime {
             state_dir: self.prepared.state.path().to_owned(),
             has_kubernetes: self.prepared.config.kubernetes.is_some(),
             current: member_tasks.config.subscribe(),
+            kept: self.participant.node.kept_settings.subscribe(),
             status: self.status.clone(),
             worker_file: (self.prepared.config.role == Role::Worker).then(|| WorkerFile {
                 path: self.prepared.config_file.clone(),

@@ -1,9 +1,11 @@
 //! kube-apiserver. It uses the etcd of its own node only, so a change of members restarts nothing.
 
+pub(super) mod authentication;
+
 use std::net::SocketAddr;
 
 use muster_types::ETCD_CLIENT_PORT;
-use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT, CommandLineFlags};
+use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT};
 use muster_units::units::version_rules::etcd_reports_progress;
 use muster_units::units::{UnitName, etcd};
 use serde_json::{Value, json};
@@ -50,7 +52,7 @@ fn render(unit: &mut Renderer<'_>) {
     unit.flag("advertise-address", spec.address);
     unit.list("service-cluster-ip-range", spec.network.service_subnets());
 
-    render_anonymous(unit);
+    authentication::render(unit);
     authorization::render(unit);
     unit.flag("enable-admission-plugins", "NodeRestriction");
     // Drivers for networks and storage need it.
@@ -113,26 +115,6 @@ fn render_admission(unit: &mut Renderer<'_>) {
         let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": plugins});
         unit.file(&["admission-control-config-file"], "admission.json", config);
     }
-}
-
-/// Allows anonymous requests for its health, as an outside balancer makes them, and no others. That needs a file which
-/// excludes an operator's own file and the flags for OIDC.
-fn render_anonymous(unit: &mut Renderer<'_>) {
-    let mut flags = unit.spec.flags.get(API_SERVER).into_iter().flat_map(CommandLineFlags::keys);
-    if !unit.has(minors::ANONYMOUS_PATHS)
-        || flags.any(|flag| flag == "authentication-config" || flag.starts_with("oidc-"))
-    {
-        unit.flag("anonymous-auth", false);
-        return;
-    }
-    let version = if unit.has(minors::AUTHENTICATION_CONFIG_V1) { "v1" } else { "v1beta1" };
-    let paths = ["/healthz", "/livez", "/readyz"].map(|path| json!({"path": path}));
-    let config = json!({
-        "apiVersion": format!("apiserver.config.k8s.io/{version}"),
-        "kind": "AuthenticationConfiguration",
-        "anonymous": {"enabled": true, "conditions": paths},
-    });
-    unit.file(&["authentication-config"], "authentication.json", config);
 }
 
 fn render_storage(unit: &mut Renderer<'_>) {

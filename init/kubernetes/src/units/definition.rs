@@ -187,10 +187,12 @@ impl UnitDefinition {
             flags: CommandLineFlags::new(),
             files: BTreeMap::new(),
             writable: None,
+            replaced_flags: Vec::new(),
         };
         (self.render)(&mut renderer);
         for (name, value) in spec.flags.get(self.name.as_str()).into_iter().flatten() {
             match renderer.flags.get(name) {
+                _ if renderer.replaced_flags.contains(&name.as_str()) => {}
                 // These have no effect without the mode `Webhook`, and the API server rejects them next to the file.
                 _ if name.starts_with("authorization-webhook-")
                     && renderer.flags.contains_key("authorization-config") => {}
@@ -216,6 +218,8 @@ pub(super) struct Renderer<'a> {
     pub(super) files: BTreeMap<String, Zeroizing<String>>,
     /// A directory that belongs to the unit's user.
     pub(super) writable: Option<&'static str>,
+    /// Flags of the operator that the unit does not get, because one of its files has their meaning.
+    pub(super) replaced_flags: Vec<&'static str>,
 }
 
 impl Renderer<'_> {

@@ -1,14 +1,16 @@
 //! The checks of kubelet's fields and containerd's drop-ins, by the installed programs. They run without privileges, and
 //! exit before they act.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::path::Path;
 use std::process::Output;
 
-use muster_types::UnitDocuments;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CONTAINERD, CommandLineFlags, KUBELET};
 use muster_types::text::sanitize;
+use muster_types::{HOST_DROP_IN_DIR, UnitDocuments};
 use muster_units::supervisor::Privileges;
 use serde_json::{Value, json};
 use tracing::{info, warn};
@@ -19,9 +21,6 @@ use super::{drop_ins, validation};
 use crate::host::KubernetesHost;
 use crate::program;
 use crate::spec::NodeSpec;
-
-/// Directory in which installers of runtimes put their drop-ins.
-const HOST_DROP_INS: &str = "/etc/containerd/conf.d";
 
 const KUBELET_SETTING: &str = "machine.kubelet.extraConfig";
 const DROP_IN_SETTING: &str = "machine.containerd.dropIns";
@@ -40,7 +39,11 @@ pub async fn check_documents(
         (KUBELET, Some(fields)) => check_kubelet(host, fields, flags)
             .await
             .map_err(|why| (KUBELET_SETTING.to_owned(), why)),
-        (CONTAINERD, _) if !documents.containerd.is_empty() => {
+        (CONTAINERD, _) => {
+            check_drop_in_files(host, documents).await?;
+            if documents.containerd.is_empty() {
+                return Ok(());
+            }
             check_drop_ins(host, documents).await
         }
         _ => Ok(()),
@@ -99,6 +102,30 @@ fn kubelet_complaint(printed: &str, usual: &str) -> Option<String> {
     Some(validation::new_parts(&line, &usual)).filter(|new| !new.is_empty())
 }
 
+/// Refuses a drop-in of `machine.files` that the start of containerd would leave out. A rollout would not stop at that.
+async fn check_drop_in_files(
+    host: &KubernetesHost,
+    documents: &UnitDocuments,
+) -> Result<(), (String, String)> {
+    let mut managed = documents.files_of(CONTAINERD).clone();
+    managed.retain(|path, _| documents.is_host_drop_in(path));
+    if managed.is_empty() {
+        return Ok(());
+    }
+    let mut all: BTreeMap<_, _> = read_host_drop_ins(documents).into_iter().collect();
+    all.extend(
+        managed.iter().map(|(path, file)| (path.display().to_string(), file.content.clone())),
+    );
+    let found: Vec<_> = all.into_iter().collect();
+    let verdicts = judge_drop_ins(host, &own_config(host, true), &found, documents).await;
+    for ((path, _), verdict) in found.iter().zip(verdicts) {
+        if managed.contains_key(Path::new(path)) {
+            verdict.map_err(|why| (format!("machine.files.{path}"), why))?;
+        }
+    }
+    Ok(())
+}
+
 async fn check_drop_ins(
     host: &KubernetesHost,
     documents: &UnitDocuments,
@@ -148,12 +175,9 @@ async fn load(host: &KubernetesHost, config: &str) -> Result<Vec<String>, String
 /// Returns the path and the text of each drop-in on the disk, in the order of the names. Blocks.
 fn read_host_drop_ins(documents: &UnitDocuments) -> Vec<(String, String)> {
     let entries =
-        fs::read_dir(HOST_DROP_INS).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_drop_in = |path: &std::path::PathBuf| {
-        path.extension().is_some_and(|end| end == "toml") && path.is_file()
-    };
+        fs::read_dir(HOST_DROP_IN_DIR).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut paths: Vec<_> =
-        entries.filter(|path| !documents.ignores_host_drop_ins && is_drop_in(path)).collect();
+        entries.filter(|path| documents.is_host_drop_in(path) && path.is_file()).collect();
     paths.sort();
     let read = paths.into_iter().filter_map(|path| {
         let unreadable = |error: &io::Error| {
@@ -164,33 +188,53 @@ fn read_host_drop_ins(documents: &UnitDocuments) -> Vec<(String, String)> {
     read.collect()
 }
 
-/// Returns the drop-ins on the disk that containerd accepts. No `config apply` has checked them, and a wrong one must not
+/// Returns the drop-ins on the disk that containerd accepts. An installer may have written them, and a wrong one must not
 /// keep containerd from starting. Blocks.
 pub(super) async fn host_drop_ins(host: &KubernetesHost, spec: &NodeSpec) -> Vec<String> {
-    let (own, mut accepted) = (own_config(host, spec.network.has_bridge), Vec::new());
+    let own = own_config(host, spec.network.has_bridge);
     let found = read_host_drop_ins(&spec.documents);
-    for (at, (path, text)) in found.iter().enumerate() {
-        let config = drop_ins::merge(&own, accepted.iter().chain([text]));
-        // A later drop-in may define a runtime that this one names.
-        let rest =
-            found[at..].iter().map(|(_, text)| text).chain(spec.documents.containerd.values());
-        let whole = drop_ins::merge(&own, accepted.iter().chain(rest));
-        let checked = drop_ins::check_syntax(text).and_then(|()| {
-            drop_ins::check_runtimes(&config).or_else(|_| drop_ins::check_runtimes(&whole))
-        });
-        match checked.and(load(host, &config).await) {
-            Ok(_) => {
+    let verdicts = judge_drop_ins(host, &own, &found, &spec.documents).await;
+    let mut accepted = Vec::new();
+    for ((path, text), verdict) in found.into_iter().zip(verdicts) {
+        match verdict {
+            Ok(()) => {
                 info!(
                     path,
-                    ignored = drop_ins::check(&own, text).err(),
+                    ignored = drop_ins::check(&own, &text).err(),
                     "containerd gets a drop-in"
                 );
-                accepted.push(text.clone());
+                accepted.push(text);
             }
             Err(reason) => warn!(path, reason, "containerd starts without a drop-in"),
         }
     }
     accepted
+}
+
+/// Returns for each drop-in whether containerd accepts it, after the accepted ones before it.
+async fn judge_drop_ins(
+    host: &KubernetesHost,
+    own: &str,
+    found: &[(String, String)],
+    documents: &UnitDocuments,
+) -> Vec<Result<(), String>> {
+    let mut accepted = Vec::new();
+    let mut verdicts = Vec::new();
+    for (at, (_, text)) in found.iter().enumerate() {
+        let config = drop_ins::merge(own, accepted.iter().chain([text]));
+        // A later drop-in may define a runtime that this one names.
+        let rest = found[at..].iter().map(|(_, text)| text).chain(documents.containerd.values());
+        let whole = drop_ins::merge(own, accepted.iter().chain(rest));
+        let checked = drop_ins::check_syntax(text).and_then(|()| {
+            drop_ins::check_runtimes(&config).or_else(|_| drop_ins::check_runtimes(&whole))
+        });
+        let verdict = checked.and(load(host, &config).await.map(drop));
+        if verdict.is_ok() {
+            accepted.push(text.clone());
+        }
+        verdicts.push(verdict);
+    }
+    verdicts
 }
 
 #[cfg(test)]

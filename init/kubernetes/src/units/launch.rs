@@ -1,5 +1,5 @@
 //! Preparation of each start of a unit: reads the version of the program that is installed now, and renders
-//! the current spec for it. So a unit that fails starts with a corrected configuration by itself.
+//! the current spec for it, with the operator's settings that its [`UnitSettingsSource`] chooses.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
+use super::api_server::authentication;
 use super::authorization;
 use super::definition::UnitDefinition;
 use super::document_checks::host_drop_ins;
@@ -28,7 +29,7 @@ use crate::api::KubernetesApiClient;
 use crate::balancer::ApiServerBalancer;
 use crate::host::{KubernetesHost, RUN_DIR, make_directory};
 use crate::program::proxy_variables;
-use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec, SpecReceiver};
+use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec, SpecReceiver, UnitSettingsSource};
 
 /// Mode of the files of a unit with a user of its own: its group reads them, and only root changes them.
 const FILE_MODE: u32 = 0o640;
@@ -51,6 +52,7 @@ pub(super) struct Launcher {
     pub(super) unit: &'static UnitDefinition,
     pub(super) host: KubernetesHost,
     pub(super) specs: SpecReceiver,
+    settings: Arc<dyn UnitSettingsSource>,
     pub(super) balancer: ApiServerBalancer,
     /// The inputs of the last start.
     pub(super) started: watch::Sender<Option<(ProgramVersion, Arc<NodeSpec>)>>,
@@ -58,7 +60,7 @@ pub(super) struct Launcher {
     pub(super) started_at: watch::Sender<Option<SystemTime>>,
     /// Set for a controller whose lease is handed over.
     pub(super) holder_names: OnceLock<Arc<HolderNames>>,
-    /// Held while keys are written: a renewal may meet a start.
+    /// Held while files are written: a renewal may meet a start.
     writing: Mutex<()>,
 }
 
@@ -67,12 +69,14 @@ impl Launcher {
         unit: &'static UnitDefinition,
         host: &KubernetesHost,
         specs: &SpecReceiver,
+        settings: Arc<dyn UnitSettingsSource>,
         balancer: &ApiServerBalancer,
     ) -> Self {
         Self {
             unit,
             host: host.clone(),
             specs: specs.clone(),
+            settings,
             balancer: balancer.clone(),
             started: watch::Sender::default(),
             started_at: watch::Sender::default(),
@@ -116,7 +120,10 @@ impl Launcher {
         let version = runtime.block_on(self.unit.version(&host))?;
         runtime.block_on(self.check_version(version)).map_err(io::Error::other)?;
         create_private_directory(&self.log_dir())?;
-        let spec = self.write_reloaded_files(Some(version))?;
+        let settings = self.settings.for_next_start();
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let spec = self.write_keys(Some(version))?;
+        let spec = Arc::new(spec.with_settings(self.unit.name.as_str(), settings));
         if self.unit.name.as_str() == KUBELET {
             self.host.record_runtime()?;
         }
@@ -129,7 +136,9 @@ impl Launcher {
         let drop_ins =
             if is_containerd { runtime.block_on(host_drop_ins(&host, &spec)) } else { Vec::new() };
         let containerd = is_containerd.then(|| (version, host.cni_config_dir()));
-        let host = KubernetesHost { has_nftables, containerd, drop_ins, ..host };
+        let authentication_input = authentication::read_input(&spec);
+        let host =
+            KubernetesHost { has_nftables, containerd, drop_ins, authentication_input, ..host };
         let rendered = self.unit.rendered(&host, &spec, version.minor);
         for (path, content) in &rendered.files {
             replace_if_changed(Path::new(path), content.as_bytes(), self.file_mode())?;
@@ -199,13 +208,24 @@ impl Launcher {
         }
     }
 
-    /// Writes the files that the unit reads again while it runs: its keys, and the authorizers of an API server whose
-    /// version is known. Returns the spec that they are from.
-    pub(super) fn write_reloaded_files(
-        &self,
-        version: Option<ProgramVersion>,
-    ) -> io::Result<Arc<NodeSpec>> {
+    /// Writes the files that the unit reads again while it runs. Returns the spec that its keys are from.
+    pub(super) fn write_reloaded_files(&self) -> io::Result<Arc<NodeSpec>> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let started = self.started.borrow().clone();
+        let spec = self.write_keys(started.as_ref().map(|(version, _)| *version))?;
+        // The API server would reload a file that an administrator edits on the machine, but it has Muster's copy.
+        if let Some((version, old)) = started
+            && let Some(input) = authentication::read_input(&old)
+            && let Some(text) = authentication::configuration(version.minor, &old, Some(&input))
+        {
+            let path = authentication::path();
+            replace_if_changed(Path::new(&path), (text + "\n").as_bytes(), self.file_mode())?;
+        }
+        Ok(spec)
+    }
+
+    /// Writes the keys, and the authorizers of an API server whose version is known. Returns the spec that they are from.
+    fn write_keys(&self, version: Option<ProgramVersion>) -> io::Result<Arc<NodeSpec>> {
         let spec = Arc::clone(&self.specs.borrow());
         make_directory(Path::new(RUN_DIR), (0, 0), 0o711)?;
         make_directory(Path::new(&self.unit.directory()), (0, self.user()), DIRECTORY_MODE)?;

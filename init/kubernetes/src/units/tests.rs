@@ -33,6 +33,7 @@ fn example_host(etcd: &str) -> KubernetesHost {
         cri_socket: None,
         containerd: None,
         drop_ins: Vec::new(),
+        authentication_input: None,
         cni_plugins: Some("/usr/lib/cni".into()),
         etcd_version: etcd.parse().ok(),
         has_systemd: true,
@@ -248,13 +249,29 @@ fn an_old_etcd_turns_streamed_lists_off_unless_the_operator_decides() {
 }
 
 #[test]
-fn an_operators_authentication_turns_anonymous_requests_off() {
-    for flag in ["oidc-issuer-url", "authentication-config"] {
+fn the_api_server_gets_either_musters_file_for_authentication_or_no_anonymous_request() {
+    let file = "{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration}";
+    let own = "authentication-config=/run/muster/kube-apiserver/authentication.json";
+    let flags = |minor, given: &[&str], input: Option<&str>| {
         let mut spec = NodeSpec::example();
-        spec.flags.insert(API_SERVER, [(flag.to_owned(), "x".to_owned())].into());
-        let text = rendered(&spec, 34).join("\n");
-        assert!(text.contains("--anonymous-auth=false") && !text.contains("authentication.json"));
-    }
+        let given = given.iter().map(|flag| ((*flag).to_owned(), "x".to_owned()));
+        spec.flags.insert(API_SERVER, given.collect());
+        let authentication_input = input.map(str::to_owned);
+        let host = KubernetesHost { authentication_input, ..example_host("3.5.30") };
+        let lines = rendered_on(&host, &spec, minor);
+        let flags = lines.iter().filter_map(|line| line.strip_prefix("kube-apiserver --"));
+        let starts = ["anonymous", "authentication", "oidc"];
+        let flags = flags.filter(|flag| starts.iter().any(|start| flag.starts_with(start)));
+        flags.collect::<Vec<_>>().join(" ")
+    };
+    let oidc = ["oidc-client-id", "oidc-issuer-url"];
+    assert_eq!(flags(32, &oidc, None), own);
+    assert_eq!(flags(31, &oidc, None), "anonymous-auth=false oidc-client-id=x oidc-issuer-url=x");
+    assert_eq!(flags(34, &["authentication-config"], Some(file)), own);
+    assert_eq!(
+        flags(34, &["authentication-config"], None),
+        "anonymous-auth=false authentication-config=x"
+    );
 }
 
 #[test]

@@ -31,7 +31,7 @@ use crate::api::watch::WatchCache;
 use crate::balancer::ApiServerBalancer;
 use crate::host::KubernetesHost;
 use crate::registry_logins::RegistryLogins;
-use crate::spec::{KeyFile, SpecReceiver};
+use crate::spec::{KeyFile, SpecReceiver, UnitSettings, UnitSettingsSource};
 
 /// Interval between the first probes of a process. It grows by a twentieth each time, or by half once the process is
 /// healthy, up to the second value.
@@ -60,9 +60,10 @@ impl SupervisedUnit {
         definition: &'static UnitDefinition,
         host: &KubernetesHost,
         specs: &SpecReceiver,
+        settings: Arc<dyn UnitSettingsSource>,
         balancer: &ApiServerBalancer,
     ) -> (Self, SupervisorTask) {
-        let launcher = Arc::new(Launcher::new(definition, host, specs, balancer));
+        let launcher = Arc::new(Launcher::new(definition, host, specs, settings, balancer));
         let log = ProcessLog::new(LogConfig::new(
             launcher.log_dir().join(format!("{}.log", definition.name)),
         ));
@@ -99,6 +100,12 @@ impl SupervisedUnit {
 
     pub fn status(&self) -> watch::Receiver<UnitStatus> {
         self.status.subscribe()
+    }
+
+    /// Returns the operator's settings of its last start; `None` before the first.
+    pub fn started_settings(&self) -> Option<UnitSettings> {
+        let Launcher { unit, started, .. } = &*self.launcher;
+        started.borrow().as_ref().map(|(_, spec)| spec.settings_of(unit.name.as_str()))
     }
 
     /// Returns the operator's flags of its last start; `None` before the first.
@@ -221,8 +228,8 @@ impl SupervisedUnit {
         let Launcher { unit, specs, started, .. } = &*self.launcher;
         let mut specs = specs.clone();
         while !matches!(timeout(KEY_INTERVAL, specs.changed()).await, Ok(Err(_))) {
-            let (launcher, version) = (Arc::clone(&self.launcher), self.started_version());
-            let write = move || launcher.write_reloaded_files(version);
+            let launcher = Arc::clone(&self.launcher);
+            let write = move || launcher.write_reloaded_files();
             let spec = match async { spawn_blocking(write).await? }.await {
                 Ok(spec) => spec,
                 Err(error) => {
@@ -267,17 +274,28 @@ fn last_lines(phase: ProcessPhase, lines: &[String]) -> Vec<String> {
     lines[lines.len().saturating_sub(kept)..].iter().map(String::as_str).map(sanitize).collect()
 }
 
-/// Returns the last error among these lines, or else the last line. klog begins an error with `E` or `F` and
-/// the date.
+/// Returns the last error among these lines with the lines that continue it, or else the last line.
 fn last_error(lines: &[String]) -> Option<String> {
-    let lines = || lines.iter().rev().filter(|line| !line.trim().is_empty());
-    let error = lines().find_map(|line| {
-        let klog = line
-            .strip_prefix(['E', 'F'])
-            .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-        line.strip_prefix("Error: ").or_else(|| Some(klog?.split_once("] ")?.1))
+    let error = lines.iter().enumerate().rev().find_map(|(at, line)| {
+        let first = match klog_entry(line) {
+            Some(entry) => matches!(entry, ('E' | 'F', _)).then_some(entry.1)?,
+            None if line.starts_with("panic: ") => line,
+            None => line.strip_prefix("Error: ")?,
+        };
+        let rest = lines[at + 1..].iter().take_while(|line| klog_entry(line).is_none());
+        let parts: Vec<_> = [first].into_iter().chain(rest.map(|line| line.trim())).collect();
+        Some(parts.join(" "))
     });
-    error.or_else(|| lines().next().map(String::as_str)).map(sanitize)
+    let last_line = || lines.iter().rfind(|line| !line.trim().is_empty()).cloned();
+    error.or_else(last_line).as_deref().map(sanitize)
+}
+
+/// Returns the severity and the message of a line of klog. It begins with a letter and the date.
+fn klog_entry(line: &str) -> Option<(char, &str)> {
+    let rest = line.strip_prefix(['I', 'W', 'E', 'F'])?;
+    let (_, message) =
+        rest.split_once("] ").filter(|_| rest.starts_with(|c: char| c.is_ascii_digit()))?;
+    Some((line.chars().next()?, message))
 }
 
 #[cfg(test)]
@@ -289,5 +307,21 @@ mod tests {
         let lines = ["1", "2", "3", "4", "5", "a\tb"].map(str::to_owned);
         assert_eq!(last_lines(ProcessPhase::BackingOff, &lines), ["2", "3", "4", "5", "a b"]);
         assert_eq!(last_lines(ProcessPhase::Running, &lines).len(), 0);
+    }
+
+    #[test]
+    fn the_last_error_has_all_its_lines_and_no_later_entry() {
+        for (printed, expected) in [
+            (
+                "E0101 a.go:7] old\nF0101 a.go:8] wrong:\n  line 3\nI0101 a.go:9] bye",
+                "wrong: line 3",
+            ),
+            ("I0101 a.go:7] start\nError: wrong:\nline 3", "wrong: line 3"),
+            ("E0101 a.go:7] old\npanic: nil map", "panic: nil map"),
+            ("first\ncontainerd: wrong\n ", "containerd: wrong"),
+        ] {
+            let lines: Vec<_> = printed.lines().map(str::to_owned).collect();
+            assert_eq!(last_error(&lines).as_deref(), Some(expected));
+        }
     }
 }

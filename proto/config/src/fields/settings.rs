@@ -33,7 +33,7 @@ table! {
         .identified_by(&["path"])
         .patchable(Always)
         .disturbs(ChangeImpact::Live)
-        .doc("Files that the node writes.")
+        .doc("Files that the node writes. A file that a unit reads waits for `config rollout`.")
         .note("A file that is removed here is deleted, or gets the content that it had before.")
         .example("[{path: /etc/motd, content: hello}]");
 

@@ -181,7 +181,8 @@ impl Controller<'_> {
         let caller = CallContext::of_cluster(AuditActor::Object, CALL_TIMEOUT);
         let is_busy = state.object_change().is_some_and(|change| !change.is_over())
             || request.is_some_and(|request| step::is_new(&state, request));
-        let nodes = if is_busy {
+        let awaits_node = state.object_change().is_some_and(|it| step::may_catch_up(&state, it));
+        let nodes = if is_busy || awaits_node {
             self.context.status_of_all(&caller, caller.node_timeout()).await
         } else {
             Vec::new()

@@ -86,6 +86,14 @@ fn may_succeed_now(state: &ClusterState, last: &ObjectChange) -> bool {
     was_refused && is_untouched && state.revisions().any(is_later)
 }
 
+/// Returns true if a finished change has left out nodes, and no operator has changed the configuration since. The restarts
+/// for an operator's version are that operator's decision.
+pub(super) fn may_catch_up(state: &ClusterState, change: &ObjectChange) -> bool {
+    change.phase == ObjectPhase::Done
+        && change.excused.iter().any(|node| state.member(node).is_some())
+        && state.current_revision().is_some_and(|current| current.created_by == OBJECT_ACTOR)
+}
+
 /// Returns the change after the cluster has refused its step.
 pub(super) fn after_refusal(
     state: &ClusterState,
@@ -182,7 +190,8 @@ impl<'a> Situation<'a> {
         let advance = |phase| record(change.advance(self.state, phase));
         let ObjectRequest { file, release, .. } = &change.request;
         Some(match change.phase {
-            ObjectPhase::Done | ObjectPhase::Failed => return None,
+            ObjectPhase::Done => return self.catch_up(change),
+            ObjectPhase::Failed => return None,
             _ if let Some(rollout) = self.own_rollout(change) => self.attend(change, rollout),
             ObjectPhase::Fetch | ObjectPhase::Apply | ObjectPhase::Trial | ObjectPhase::Revert
                 if self.is_overridden(change) =>
@@ -224,6 +233,23 @@ impl<'a> Situation<'a> {
                 .unwrap_or_else(|| record(change.failed("the settings were taken back"))),
             ObjectPhase::Rollback => self.roll_back(change),
         })
+    }
+
+    /// Gives a node its turn that was off during the change. It has come back with its former settings.
+    fn catch_up(self, change: &ObjectChange) -> Option<Step> {
+        let waits = self.configs().filter(|node| {
+            self.is_excused(change, node) && self.progress(node) == ConfigProgress::RestartPending
+        });
+        let back: Vec<_> =
+            waits.filter_map(|node| Some(self.state.find(&node.node).ok()?.id)).collect();
+        if back.is_empty() || !may_catch_up(self.state, change) {
+            return None;
+        }
+        let mut next = change.advance(self.state, ObjectPhase::Restart);
+        next.excused.retain(|node| !back.contains(node));
+        // They are installed already.
+        next.releases.clear();
+        Some(record(next))
     }
 
     fn own_revisions(self) -> impl Iterator<Item = Arc<ConfigRevision>> {
@@ -313,7 +339,7 @@ impl<'a> Situation<'a> {
             .map_or(Step::Confirm, Step::Wait)
     }
 
-    /// Returns `None` if nothing is left to restart. A node that is off starts with the current settings anyway.
+    /// Returns `None` if nothing is left to restart. A node that is off gets its turn from [`Self::catch_up`].
     fn restart(self, change: &ObjectChange, max_rounds: u32) -> Option<Step> {
         let nodes: Vec<_> = self.configs().collect();
         let is_behind = |node: &&wire::NodeConfigStatus| {

@@ -139,6 +139,24 @@ fn a_trial_is_confirmed_only_once_every_node_that_was_sound_has_kept_the_setting
 }
 
 #[test]
+fn a_node_that_was_off_gets_its_turn_unless_an_operator_has_changed_more() {
+    for is_edited in [false, true] {
+        let (mut cluster, wanted) = (Cluster::new(), request("a"));
+        cluster.nodes[2].unreachable = "off".to_owned();
+        cluster.try_out(&wanted);
+        assert_eq!(cluster.outcome().0, ObjectPhase::Done);
+        if is_edited {
+            cluster.edit(Some("b"));
+        }
+        cluster.nodes[2].unreachable.clear();
+        cluster.config(2).outdated_units = vec!["kubelet".to_owned()];
+        cluster.run(Some(&wanted));
+        let nodes = cluster.replica.state.rollout().map(|rollout| rollout.nodes.len());
+        assert_eq!(nodes, (!is_edited).then_some(1));
+    }
+}
+
+#[test]
 fn a_setting_that_a_node_cannot_make_is_taken_back_and_not_tried_again() {
     let (mut cluster, good, bad) = (Cluster::new(), request("good"), request("bad"));
     cluster.try_out(&good);
