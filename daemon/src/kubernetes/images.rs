@@ -2,10 +2,10 @@
 //! without it, and the archives `images/*.tar` next to the programs of Kubernetes.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{fmt, fs};
 
 use muster_kubernetes::runtime::{ImageOverwritePolicy, ImageStore};
 use muster_release::{Architecture, Digest, IMAGES};
@@ -25,6 +25,9 @@ use crate::status::{NodeStatus, StatusReader};
 /// Interval at which new archives are noticed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Intervals between two reads of the record of layers.
+const LAYER_TICKS: u8 = 10;
+
 /// Delay after a failed import of an archive.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_hours(1));
 
@@ -38,6 +41,24 @@ enum Archive {
     Kept(Digest),
 }
 
+impl fmt::Display for Archive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path, _) => path.display().fmt(f),
+            Self::Release(digest) => write!(f, "the images of the release {}", digest.short()),
+            Self::Kept(digest) => write!(f, "the kept archive {}", digest.short()),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct FailedImport {
+    error: String,
+    retry_at: Instant,
+    /// The delay before that attempt.
+    delay: Duration,
+}
+
 /// Inputs and outputs of the controller.
 #[derive(Debug)]
 pub(super) struct ImageImporter {
@@ -49,11 +70,12 @@ pub(super) struct ImageImporter {
 }
 
 impl ImageImporter {
-    /// Imports each archive once. Runs until it is dropped.
+    /// Imports each archive once, and publishes the problems of images. Runs until it is dropped.
     pub(super) async fn run(self) {
-        // The time of the next attempt, and the delay before it. `None` once it is imported.
-        let mut attempts: BTreeMap<Archive, Option<(Instant, Duration)>> = BTreeMap::new();
-        loop {
+        // `None` once it is imported.
+        let mut attempts: BTreeMap<Archive, Option<FailedImport>> = BTreeMap::new();
+        let mut of_layers = Vec::new();
+        for tick in (0..LAYER_TICKS).cycle() {
             next_tick(INTERVAL).await;
             if !self.has_containerd() {
                 continue;
@@ -63,15 +85,26 @@ impl ImageImporter {
             for archive in archives {
                 let delay = match attempts.get(&archive) {
                     None => RETRY.first,
-                    Some(Some((at, delay))) if *at <= Instant::now() => RETRY.after(*delay),
+                    Some(Some(failed)) if failed.retry_at <= Instant::now() => {
+                        RETRY.after(failed.delay)
+                    }
                     Some(_) => continue,
                 };
                 let error = Box::pin(self.import(&archive)).await.err();
                 if let Some(error) = &error {
                     warn!(?archive, error, "cannot import an archive of images");
                 }
-                attempts.insert(archive, error.map(|_| (Instant::now() + delay, delay)));
+                let failed =
+                    |error| FailedImport { error, retry_at: Instant::now() + delay, delay };
+                attempts.insert(archive, error.map(failed));
             }
+            if tick == 0 {
+                of_layers = self.images.layers.problems().await;
+            }
+            let of_archives = attempts.iter().filter_map(|(archive, failed)| {
+                Some(format!("cannot import {archive}: {}", failed.as_ref()?.error))
+            });
+            self.images.problems.send_replace(of_archives.chain(of_layers.clone()).collect());
         }
     }
 

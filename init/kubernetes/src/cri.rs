@@ -6,12 +6,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use muster_types::error::chain;
 use muster_types::text::{sanitize, sanitize_within};
 use tokio::net::UnixStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
+use tracing::warn;
 
 use self::generated::cri::image_service_client::ImageServiceClient;
 use self::generated::cri::runtime_service_client::RuntimeServiceClient;
@@ -20,7 +22,7 @@ use self::generated::{containerd, cri};
 use crate::host::CONTAINERD_SOCKET;
 use crate::registry_logins::RegistryLogin;
 
-mod generated {
+pub(crate) mod generated {
     #![allow(
         clippy::pedantic,
         clippy::enum_variant_names,
@@ -39,6 +41,24 @@ mod generated {
     pub(super) mod containerd {
         tonic::include_proto!("containerd.services.images.v1");
     }
+
+    pub(crate) mod content {
+        pub(crate) mod v1 {
+            tonic::include_proto!("containerd.services.content.v1");
+        }
+    }
+
+    pub(crate) mod diff {
+        pub(crate) mod v1 {
+            tonic::include_proto!("containerd.services.diff.v1");
+        }
+    }
+
+    pub(crate) mod snapshots {
+        pub(crate) mod v1 {
+            tonic::include_proto!("containerd.services.snapshots.v1");
+        }
+    }
 }
 
 /// The namespace of containerd that kubelet uses.
@@ -52,6 +72,12 @@ const MAX_REPLY: usize = 16 << 20;
 
 /// Bytes of an error. containerd names the image several times before the cause.
 const MAX_ERROR: usize = 2048;
+
+/// Time for which a trial sandbox must stay up.
+const TRIAL_TIME: Duration = Duration::from_millis(100);
+
+/// Trial sandboxes that may end early. kubelet stops those that it does not know, every 2 s.
+const TRIALS: usize = 3;
 
 /// A connection to a runtime. Dropping a call ends it in the runtime too.
 #[derive(Debug)]
@@ -70,6 +96,10 @@ impl ImageClient {
         UnixStream::connect(socket).await.map_err(silent)?;
         let endpoint = Endpoint::from_shared(format!("unix://{socket}"));
         Ok(Self(endpoint.map_err(io::Error::other)?.connect_lazy()))
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        self.0.clone()
     }
 
     fn cri(&self) -> ImageServiceClient<Channel> {
@@ -109,10 +139,7 @@ impl ImageClient {
         &self,
         namespace: &'static str,
     ) -> io::Result<BTreeMap<String, String>> {
-        let mut request = Request::new(containerd::ListImagesRequest {});
-        request
-            .metadata_mut()
-            .insert("containerd-namespace", MetadataValue::from_static(namespace));
+        let request = in_namespace(namespace, containerd::ListImagesRequest {});
         let client = containerd::images_client::ImagesClient::new(self.0.clone());
         let reply = ask(client.max_decoding_message_size(MAX_REPLY).list(request)).await?;
         let entry = |image: containerd::Image| {
@@ -150,6 +177,27 @@ impl ContainerClient {
         Ok(status.and_then(|status| status.network?.ip.parse().ok()))
     }
 
+    /// Starts a sandbox in the host's network, below this cgroup, and removes it again.
+    pub(crate) async fn try_sandbox(&self, cgroup: &str) -> io::Result<()> {
+        for _ in 0..TRIALS {
+            let started = ask(self.cri().run_pod_sandbox(trial_sandbox(cgroup))).await?;
+            let id = || started.pod_sandbox_id.clone();
+            sleep(TRIAL_TIME).await;
+            let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id() };
+            let reply = ask(self.cri().pod_sandbox_status(request)).await;
+            // That stops it first. kubelet removes one that stays.
+            let request = cri::RemovePodSandboxRequest { pod_sandbox_id: id() };
+            if let Err(error) = ask(self.cri().remove_pod_sandbox(request)).await {
+                warn!(error = chain(&error), "cannot remove a trial sandbox");
+            }
+            let status = reply.ok().and_then(|reply| reply.status);
+            if status.is_some_and(|status| status.state() == cri::PodSandboxState::SandboxReady) {
+                return Ok(());
+            }
+        }
+        Err(io::Error::other("a new sandbox ends at once"))
+    }
+
     /// Kills what is left in a sandbox, and takes it off the network. A sandbox that is gone is no error.
     pub(crate) async fn stop_sandbox(&self, id: &str) -> io::Result<()> {
         let request = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
@@ -176,7 +224,29 @@ impl ContainerClient {
     }
 }
 
-fn ask<T>(
+fn trial_sandbox(cgroup: &str) -> cri::RunPodSandboxRequest {
+    let metadata = cri::PodSandboxMetadata {
+        name: "trial".to_owned(),
+        uid: format!("{:032x}", rand::random::<u128>()),
+        namespace: "muster".to_owned(),
+    };
+    let namespace_options = Some(cri::NamespaceOption { network: cri::NamespaceMode::Node.into() });
+    let linux = cri::LinuxPodSandboxConfig {
+        cgroup_parent: cgroup.to_owned(),
+        security_context: Some(cri::LinuxSandboxSecurityContext { namespace_options }),
+    };
+    let config = cri::PodSandboxConfig { metadata: Some(metadata), linux: Some(linux) };
+    cri::RunPodSandboxRequest { config: Some(config) }
+}
+
+/// Returns a request of containerd's own API.
+pub(crate) fn in_namespace<T>(namespace: &'static str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(namespace));
+    request
+}
+
+pub(crate) fn ask<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> impl Future<Output = io::Result<T>> {
     let call = Box::pin(call);
@@ -187,10 +257,15 @@ fn ask<T>(
     }
 }
 
-fn failure(status: &Status) -> io::Error {
+pub(crate) fn failure(status: &Status) -> io::Error {
     let mut why = sanitize_within(status.message(), MAX_ERROR);
     if status.code() == Code::Unimplemented {
         why.push_str("; the runtime must serve version 1 of CRI");
     }
-    io::Error::other(why)
+    let kind = match status.code() {
+        Code::NotFound => io::ErrorKind::NotFound,
+        Code::InvalidArgument => io::ErrorKind::InvalidInput,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, why)
 }

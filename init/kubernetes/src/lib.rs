@@ -10,7 +10,6 @@ pub mod dns;
 pub mod floating;
 pub mod helm;
 pub mod host;
-mod images;
 mod kernel_features;
 pub mod last_network;
 pub mod manifests;

@@ -47,6 +47,16 @@ pub(crate) async fn run(program: &Path, arguments: &[&str]) -> io::Result<String
     run_with(Privileges::Inherited, program, arguments).await
 }
 
+/// Fails unless a program runs with this argument. An empty file, which a power cut leaves, may run as a script.
+pub(crate) async fn check_runs(program: &Path, argument: &str) -> io::Result<()> {
+    let checked = if program.metadata().is_ok_and(|file| file.len() == 0) {
+        Err(io::Error::other(format!("{} is empty", program.display())))
+    } else {
+        run(program, &[argument]).await.map(drop)
+    };
+    checked.map_err(|error| io::Error::other(format!("{error}; install that program again")))
+}
+
 /// Like [`run`], with these privileges.
 pub(crate) async fn run_with(
     privileges: Privileges,

@@ -161,6 +161,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::DrainNode, "drain cp-1", 1, &[1]),
     row(OperatorMethod::ListImages, "image list", 1, &[1]),
     row(OperatorMethod::PullImage, "image pull localhost/web:1", 1, &[1]),
+    row(OperatorMethod::UnpackImages, "image unpack --all", 1, &[1]),
     row(OperatorMethod::UploadImageChunk, IMPORT_IMAGES, 1, &[1]),
     row(OperatorMethod::ImportImages, IMPORT_IMAGES, 1, &[1]),
     row(OperatorMethod::AddImageArchive, IMPORT_IMAGES, 1, &[1]),

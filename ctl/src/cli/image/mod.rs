@@ -2,6 +2,7 @@
 
 mod archives;
 mod import;
+mod unpack;
 mod view;
 
 use std::time::Duration;
@@ -12,6 +13,7 @@ use muster_types::kubernetes::PULL_TIMEOUT;
 
 use self::archives::Archives;
 use self::import::Import;
+use self::unpack::Unpack;
 use self::view::ImagesView;
 use super::answers::show_answers;
 use super::failure::CommandFailure;
@@ -21,7 +23,7 @@ use crate::output::{Printer, ProgressDisplay};
 /// Time limit for a pull. The node's own error comes before it.
 const PULL_WAIT: Duration = PULL_TIMEOUT.saturating_add(CALL_TIMEOUT);
 
-/// List, pull and import container images, on all nodes or those of -n
+/// List, pull, import and repair container images, on all nodes or those of -n
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
     /// List the images that the nodes have, and the kept archives that they lack
@@ -29,6 +31,7 @@ pub(crate) enum ImageCommand {
     List,
     Pull(Pull),
     Import(Import),
+    Unpack(Unpack),
     Archives(Archives),
 }
 
@@ -60,6 +63,7 @@ impl ImageCommand {
             Self::List => list(api, out).await,
             Self::Pull(pull) => pull.run(api, out).await,
             Self::Import(import) => import.run(is_for_cluster, api, out).await,
+            Self::Unpack(unpack) => unpack.run(api, out).await,
             Self::Archives(archives) => archives.run(api, out).await,
         }
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use muster_kubernetes::runtime::{
-    ArchiveDigest, ContainerImage, ContainerRuntime, ImageReference, UploadChunk,
+    ArchiveDigest, ContainerImage, ContainerRuntime, ImageReference, UnpackReport, UploadChunk,
 };
 use muster_messages::operator as wire;
 use muster_release::SignedManifest;
@@ -79,6 +79,19 @@ impl NodeCalls {
         let hosts = registries::hosts_of(name.registry(), &mirrors);
         let logins: Vec<_> = hosts.iter().filter_map(|host| logins.get(host)).collect();
         reply(Box::pin(runtime.images.pull(&name, &logins)).await.map(|image| vec![image]))
+    }
+
+    pub(super) async fn unpack_images(
+        &self,
+        request: wire::UnpackImagesRequest,
+    ) -> Result<wire::UnpackImagesReply, Status> {
+        let name = (!request.all).then(|| request.image.parse::<ImageReference>());
+        let name = name.transpose().map_err(Status::invalid_argument)?;
+        let runtime = self.runtime()?;
+        let unpack = runtime.images.layers.unpack_again(name.as_ref().map(ImageReference::as_str));
+        let report = Box::pin(unpack).await.map_err(|error| failure(&error))?;
+        let UnpackReport { layers, repaired_files } = report.unwrap_or_default();
+        Ok(wire::UnpackImagesReply { present: report.is_some(), layers, repaired_files })
     }
 
     pub(super) async fn upload_image_chunk(

@@ -100,7 +100,9 @@ impl NodeCalls {
             let version = |unit| *node.kubernetes.versions.get(&UnitName::new(unit))?;
             containerd_warning(version(CONTAINERD)?, version(KUBELET)?)
         });
-        found.unwrap_or_default().into_iter().chain(outdated).collect()
+        let runtime = self.node.status.get(|node| node.kubernetes.runtime.clone());
+        let of_images = runtime.map_or_default(|runtime| runtime.images.problems.borrow().clone());
+        found.unwrap_or_default().into_iter().chain(outdated).chain(of_images).collect()
     }
 
     async fn describe_machine(

@@ -55,6 +55,21 @@ impl OperatorContext {
         action.finish(self.call_node_within(PULL_TIMEOUT, &caller.key, node, call).await).await
     }
 
+    pub(super) async fn unpack_images(
+        &self,
+        caller: &CallContext,
+        request: wire::UnpackImagesRequest,
+    ) -> Result<wire::UnpackImagesReply, Status> {
+        let node = self.target(caller)?;
+        let image = (!request.all).then(|| request.image.parse::<ImageReference>());
+        let image = image.transpose().map_err(Status::invalid_argument)?;
+        let what = image.as_ref().map_or("all images", ImageReference::as_str);
+        let subject = subject_on(what, &self.name(&node));
+        let action = self.record_audit(caller, AuditAction::UnpackImages, &subject).await?;
+        let call = (OperatorMethod::UnpackImages, &request);
+        action.finish(self.call_node_within(IMPORT_TIMEOUT, &caller.key, node, call).await).await
+    }
+
     pub(super) async fn upload_image_chunk(
         &self,
         caller: &CallContext,

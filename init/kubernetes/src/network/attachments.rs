@@ -4,7 +4,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use data_encoding::HEXLOWER_PERMISSIVE;
+use muster_types::error::chain;
 use serde_json::{Value, json};
+use tracing::warn;
 
 use super::links::{Link, MacAddress};
 use super::local::BRIDGE_NAME;
@@ -17,6 +19,18 @@ const CACHE_DIR: &str = "/var/lib/cni/results";
 
 /// Name of the network in the configuration of the plugins.
 pub(super) const NETWORK_NAME: &str = "muster";
+
+/// Removes the records that a power cut has left empty or torn. libcni does not sync them, and with such a record the libcni of
+/// containerd 1.6 can never stop the old sandbox, so that the pod gets no new one. Blocks.
+pub(super) fn remove_torn_records() {
+    for path in fs::read_dir(CACHE_DIR).into_iter().flatten().flatten().map(|file| file.path()) {
+        let is_torn =
+            fs::read(&path).is_ok_and(|bytes| serde_json::from_slice::<Value>(&bytes).is_err());
+        if is_torn && let Err(error) = fs::remove_file(&path) {
+            warn!(path = %path.display(), error = chain(&error), "cannot remove a torn record of CNI");
+        }
+    }
+}
 
 /// A pod's port of the bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]

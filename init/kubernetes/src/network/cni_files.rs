@@ -7,7 +7,7 @@ use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
 use muster_types::Subnet;
 use serde_json::{Value, json};
 
-use super::attachments::NETWORK_NAME;
+use super::attachments::{NETWORK_NAME, remove_torn_records};
 use super::local::BRIDGE_NAME;
 use crate::api::items;
 use crate::host::{
@@ -56,10 +56,11 @@ pub fn is_configured() -> bool {
     paths()[0].exists()
 }
 
-/// Removes a file that has outlasted a boot. No pod may start before the bridge and its filter exist.
+/// Removes what has outlasted a boot. No pod may start before the bridge and its filter exist.
 pub fn forget_last_boot() {
     if !is_configured() {
         remove();
+        remove_torn_records();
     }
 }
 

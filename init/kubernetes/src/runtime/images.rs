@@ -3,25 +3,27 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use muster_types::error::chain;
 use muster_types::kubernetes::{IMPORT_TIMEOUT, PULL_TIMEOUT};
 use muster_types::text::quoted;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use tracing::info;
+use tracing::{debug, info};
 
 use super::ctr::{Ctr, finish};
+use super::layers::LayerStore;
 use super::listing::{ContainerImage, by_name};
 use super::reference::ImageReference;
-use super::uploads::{ArchiveDigest, Reserve, UploadChunk, Uploads, usable_space};
+use super::sandbox_image::SANDBOX_IMAGE;
+use super::uploads::{ArchiveDigest, Reserve, UploadChunk, Uploads, while_there_is_room};
 use crate::cri::{ImageClient, KUBERNETES_NAMESPACE};
 use crate::host::{KubernetesHost, failed};
-use crate::images::SANDBOX_IMAGE;
 use crate::registry_logins::RegistryLogin;
 
 /// The namespace of containerd in which an archive is tried.
@@ -34,13 +36,10 @@ const MAX_LISTS: usize = 2;
 const NOTICE_TIME: Duration = Duration::from_secs(5);
 const NOTICE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Interval at which the free space is checked while an image is unpacked.
-const DISK_INTERVAL: Duration = Duration::from_millis(500);
-
 /// Images that one run of `ctr` removes. Their names are its arguments.
 const MAX_REMOVED: usize = 100;
 
-/// Interval at which abandoned uploads and trials are removed.
+/// Interval at which new layers are synced, and abandoned uploads and trials are removed.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The treatment of an image whose name is in an archive.
@@ -54,6 +53,8 @@ pub enum ImageOverwritePolicy {
 /// The images that kubelet can use.
 #[derive(Debug)]
 pub struct ImageStore {
+    /// Only for Muster's containerd.
+    pub layers: LayerStore,
     socket: String,
     /// The socket is that of Muster's containerd.
     is_own: bool,
@@ -63,12 +64,15 @@ pub struct ImageStore {
     /// Held during a pull or an import. True while the namespace of trials may have images.
     has_trial: tokio::sync::Mutex<bool>,
     lists: Semaphore,
+    /// What `health` warns of: archives that fail to import, and layers that are not verified.
+    pub problems: watch::Sender<Vec<String>>,
     directory: PathBuf,
 }
 
 impl ImageStore {
     pub(super) fn new(host: &KubernetesHost) -> Self {
         Self {
+            layers: LayerStore::new(host),
             socket: host.runtime_socket(),
             is_own: host.cri_socket.is_none(),
             ctr: Ctr::new(host, KUBERNETES_NAMESPACE),
@@ -76,6 +80,7 @@ impl ImageStore {
             uploads: Arc::new(Mutex::new(Uploads::new(&host.state_dir))),
             has_trial: true.into(),
             lists: Semaphore::new(MAX_LISTS),
+            problems: watch::Sender::default(),
             directory: host.state_dir.clone(),
         }
     }
@@ -134,6 +139,9 @@ impl ImageStore {
         let pulled =
             while_there_is_room(of_other.as_ref().unwrap_or(&self.directory), reserve, pull);
         pulled.await.map_err(failed(format!("pull {name}")))?;
+        if self.is_own {
+            self.sync().await?;
+        }
         info!(image = %name, "image pulled");
         let pulled = self.list().await?.into_iter().find(|image| image.name == name.as_str());
         pulled.ok_or_else(|| io::Error::other(format!("{name} was deleted right after its pull")))
@@ -198,16 +206,32 @@ impl ImageStore {
             return Ok(images);
         }
         import(&self.ctr, &mut file).await.map_err(failed("import the archive"))?;
+        self.sync().await?;
         for ContainerImage { name, digest, .. } in &images {
             info!(archive, image = name, digest, "image imported");
         }
         Ok(images)
     }
 
-    /// Removes abandoned uploads, and the images of an interrupted trial. Runs until it is dropped.
+    /// Returns once the new images are on the disk. An image may bring a manifest and no layer.
+    async fn sync(&self) -> io::Result<()> {
+        self.layers.sync().await?;
+        self.record_new_layers().await;
+        Ok(())
+    }
+
+    /// After a failure, the next boot verifies those layers. A stopped containerd has a report of its own.
+    async fn record_new_layers(&self) {
+        if let Err(error) = Box::pin(self.layers.sync_new()).await {
+            debug!(error = chain(&error), "cannot sync the new layers of images");
+        }
+    }
+
+    /// Syncs the layers that kubelet has pulled. Removes abandoned uploads, and the images of an interrupted trial. Runs until it is dropped.
     pub(super) async fn clean_up(&self) {
         loop {
             sleep(CLEAN_UP_INTERVAL).await;
+            self.record_new_layers().await;
             self.with_uploads(|uploads| uploads.expire(Instant::now())).await.ok();
             if let Ok(mut has_trial) = self.has_trial.try_lock()
                 && *has_trial
@@ -237,26 +261,6 @@ impl ImageStore {
         let uploads = Arc::clone(&self.uploads);
         let locked = move || work(&mut uploads.lock().unwrap_or_else(PoisonError::into_inner));
         Ok(spawn_blocking(locked).await?)
-    }
-}
-
-/// Ends `work` before it fills the disk, which etcd may need. The size of an unpacked image is not known before.
-async fn while_there_is_room(
-    directory: &Path,
-    reserve: Reserve,
-    work: impl Future<Output = io::Result<()>>,
-) -> io::Result<()> {
-    let watch = async {
-        loop {
-            if usable_space(directory, reserve)? == 0 {
-                return Err(io::Error::other("the disk is nearly full; see `musterctl df`"));
-            }
-            sleep(DISK_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        full = watch => full,
-        done = Box::pin(work) => done,
     }
 }
 

@@ -5,8 +5,14 @@ mod debug;
 #[cfg(test)]
 mod fuzz;
 mod images;
+mod layer_client;
+mod layer_files;
+mod layer_graph;
+mod layer_record;
+mod layers;
 mod listing;
 mod reference;
+mod sandbox_image;
 mod terminal;
 mod uploads;
 
@@ -14,8 +20,10 @@ use std::sync::Arc;
 
 pub use debug::{DebugContainers, DebugEvent, DebugInput, DebugRequest, DebugSession};
 pub use images::{ImageOverwritePolicy, ImageStore};
+pub use layers::{LayerStore, UnpackReport};
 pub use listing::ContainerImage;
 pub use reference::ImageReference;
+pub(crate) use sandbox_image::{SANDBOX_IMAGE, ensure_sandbox_image, has_sandbox_image};
 pub use terminal::TerminalSize;
 pub use uploads::{ArchiveDigest, UploadChunk};
 

@@ -151,6 +151,9 @@ fn space(directory: &Path) -> io::Result<[u64; 2]> {
     Ok([disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize)))
 }
 
+/// Interval at which the free space is checked while an image is unpacked.
+const DISK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The part of a disk that stays free.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Reserve {
@@ -161,11 +164,31 @@ pub(super) enum Reserve {
 }
 
 /// Returns the bytes that may be written.
-pub(super) fn usable_space(directory: &Path, reserve: Reserve) -> io::Result<u64> {
+fn usable_space(directory: &Path, reserve: Reserve) -> io::Result<u64> {
     space(directory).map(|[free, total]| match reserve {
         Reserve::OfKubelet => usable(free, total),
         Reserve::Least => free.saturating_sub(512 << 20).max(usable(free, total)),
     })
+}
+
+/// Ends `work` before it fills the disk, which etcd may need. The size of an unpacked image is not known before.
+pub(super) async fn while_there_is_room<T>(
+    directory: &Path,
+    reserve: Reserve,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let watch = async {
+        loop {
+            if usable_space(directory, reserve)? == 0 {
+                return Err(io::Error::other("the disk is nearly full; see `musterctl df`"));
+            }
+            tokio::time::sleep(DISK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        full = watch => full,
+        done = Box::pin(work) => done,
+    }
 }
 
 fn usable(free: u64, total: u64) -> u64 {

@@ -18,11 +18,22 @@ const CRI_IMAGES: &str = "io.containerd.cri.v1.images";
 /// Keys of `CRI_IMAGES` that version 2 has in the table `containerd`, and those that it has directly in `CRI`.
 const SNAPSHOT_KEYS: [&str; 3] =
     ["snapshotter", "disable_snapshot_annotations", "discard_unpacked_layers"];
-const PULL_KEYS: [&str; 4] =
-    ["registry", "image_decryption", "max_concurrent_downloads", "image_pull_progress_timeout"];
+const PULL_KEYS: [&str; 5] = [
+    "registry",
+    "image_decryption",
+    "max_concurrent_downloads",
+    "image_pull_progress_timeout",
+    "image_pull_with_sync_fs",
+];
 
 /// Keys of Muster's configuration that are only defaults.
-const DEFAULTS: [&str; 2] = ["enable_cdi", "restrict_oom_score_adj"];
+const DEFAULTS: [&str; 5] = [
+    "enable_cdi",
+    "restrict_oom_score_adj",
+    "image_pull_with_sync_fs",
+    "sync_fs",
+    "upperdir_label",
+];
 
 /// Keys that would replace those of Muster under another name.
 const RESERVED: [&[&str]; 6] = [

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use muster_units::logs::ProcessLog;
 use muster_units::units::ProgramVersion;
 use muster_units::units::UnitHealth::{self, Healthy, Silent, Waiting};
 use serde_json::Value;
@@ -17,11 +18,11 @@ use tokio::time::timeout;
 
 use super::definition::UnitProbe;
 use super::launch::Launcher;
+use super::pod_start::PodStartCheck;
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
 use crate::api::{ApiError, KubernetesApiClient, rbac, text};
 use crate::host::CONTAINERD_SOCKET;
-use crate::images::{IMAGE_INTERVAL, ensure_sandbox_image};
 use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
 
 /// Time limit of a probe.
@@ -40,10 +41,16 @@ pub(super) struct Prober {
     proven_at: Option<Instant>,
     /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
     first_renewal: Option<Value>,
+    /// Only containerd uses it.
+    pod_start: PodStartCheck,
 }
 
 impl Prober {
-    pub(super) fn new(launcher: &Arc<Launcher>, nodes: &WatchCache<KubernetesNode>) -> Self {
+    pub(super) fn new(
+        launcher: &Arc<Launcher>,
+        nodes: &WatchCache<KubernetesNode>,
+        log: &ProcessLog,
+    ) -> Self {
         let tls = match launcher.unit.check {
             UnitProbe::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
             UnitProbe::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
@@ -58,6 +65,7 @@ impl Prober {
             client,
             proven_at: None,
             first_renewal: None,
+            pod_start: PodStartCheck::new(log.clone()),
         }
     }
 
@@ -82,13 +90,8 @@ impl Prober {
         greet(Path::new(CONTAINERD_SOCKET))
             .await
             .map_err(|error| Silent(format!("its socket does not answer: {error}")))?;
-        if self.proven_at.is_none_or(|at| at.elapsed() > IMAGE_INTERVAL) {
-            ensure_sandbox_image(&self.launcher.host)
-                .await
-                .map_err(|error| Waiting(error.to_string()))?;
-            self.proven_at = Some(Instant::now());
-        }
-        Ok(())
+        let has_bridge = self.launcher.specs.borrow().network.has_bridge;
+        self.pod_start.run(&self.launcher.host, has_bridge).await.map_err(Waiting)
     }
 
     async fn check_api_server(&mut self) -> Result<(), UnitHealth> {

@@ -14,6 +14,7 @@ mod kubelet;
 mod launch;
 mod lease;
 mod metrics;
+mod pod_start;
 mod proxy;
 mod sandboxes;
 mod scheduler;

@@ -207,7 +207,8 @@ impl SupervisedUnit {
                 "a unit stays in the cgroup of musterd"
             );
         }
-        let (mut prober, mut interval) = (Prober::new(&self.launcher, nodes), FIRST_PROBE_INTERVAL);
+        let (mut prober, mut interval) =
+            (Prober::new(&self.launcher, nodes, &self.log), FIRST_PROBE_INTERVAL);
         loop {
             sleep(interval).await;
             let health = prober.probe().await;
