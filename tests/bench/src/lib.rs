@@ -19,6 +19,7 @@ mod failover;
 mod floating;
 mod growth;
 mod idle;
+mod images;
 mod inputs;
 mod joins;
 mod kubernetes;
@@ -116,6 +117,11 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "floating",
         about: "power cut to a floating address on another node",
         run: floating::run,
+    },
+    BenchSection {
+        name: "images",
+        about: "unpacking an image with and without syncs, and verifying it",
+        run: images::run,
     },
     BenchSection {
         name: "operators",

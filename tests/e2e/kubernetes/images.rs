@@ -13,7 +13,7 @@ use super::debug;
 use super::kubectl::{Kubectl, configure, until_audited};
 use super::machine::{pid, shell};
 
-/// Unpacks the image of the workload, and adds the same image in the layout of OCI, with its name in `$1`.
+/// Unpacks the image of the workload, and gives it the name in `$1`.
 const UNPACK: &str = r#"
     rm -rf image && mkdir -p image/blobs/sha256 && cd image && tar -xf "$0"
     blob() {
@@ -21,19 +21,23 @@ const UNPACK: &str = r#"
       printf '"mediaType": "application/vnd.oci.image.%s", "digest": "sha256:%s", "size": %s' "$2" "$digest" "$(wc -c <"$1")"
     }
     sed -i "s|muster.internal/busybox:1|$1|" manifest.json
+"#;
+
+/// Adds the same image in the layout of OCI.
+const MANIFEST: &str = r#"
     echo "{\"schemaVersion\": 2, \"config\": {$(blob config.json config.v1+json)}, \"layers\": [{$(blob layer.tar layer.v1.tar)}]}" >oci.json
     echo "{\"schemaVersion\": 2, \"manifests\": [{$(blob oci.json manifest.v1+json),
       \"annotations\": {\"org.opencontainers.image.ref.name\": \"$1\"}}]}" >index.json
     echo '{"imageLayoutVersion": "1.0.0"}' >oci-layout
 "#;
 
-const AS_DOCKER: &str = "tar -cf ../image.tar layer.tar config.json manifest.json";
+pub(super) const AS_DOCKER: &str = "tar -cf ../image.tar layer.tar config.json manifest.json";
 const AS_OCI: &str = "tar -cf ../image.tar oci-layout index.json blobs";
 
 /// Runs a script in the directory of an image of this name. Returns the path of the archive that it may write.
-fn with_image(host: &LabHost, name: &str, script: &str) -> Result<String> {
+pub(super) fn with_image(host: &LabHost, name: &str, script: &str) -> Result<String> {
     let mut command = host.command("sh");
-    command.arg("-ec").arg(format!("cd {}\n{UNPACK}\n{script}", host.dir().display()));
+    command.arg("-ec").arg(format!("cd {}\n{UNPACK}\n{MANIFEST}\n{script}", host.dir().display()));
     output_of(command.arg(prepared().join("images/busybox.tar")).arg(name))?.success()?;
     Ok(host.dir().join("image.tar").display().to_string())
 }
@@ -186,7 +190,13 @@ fn a_damaged_archive_next_to_the_programs_changes_no_image(
         ensure!(log.lines().any(|line| line.contains("cannot import") && line.contains(&path)));
         Ok(())
     })?;
+    cluster.until_shown("health", "damaged.tar")?;
     shell(host, &format!("rm {path}"))?.success()?;
+    eventually("the warning to end", || {
+        let health = cluster.run("health")?;
+        ensure!(!health.out.contains("damaged.tar"), "{health:?}");
+        Ok(())
+    })?;
     ensure!(listed(cluster, name, "digest")? == before, "{path} has replaced {name}");
     Ok(())
 }
@@ -204,19 +214,29 @@ pub(super) fn serve_registry(host: &LabHost, name: &str, mut config: Value) -> R
 
 /// Pushes `web:1` and `by-digest:1` with these options of curl. Returns their digest.
 pub(super) fn push(host: &LabHost, url: &str, options: &str) -> Result<String> {
-    let push = format!(
+    let push = push_script(url, options, "web by-digest");
+    eventually("the push", || with_image(host, "web", &push))?;
+    let sum = output_of(host.command("sha256sum").arg(host.dir().join("image/oci.json")))?;
+    Ok(format!("sha256:{}", &sum.success()?[..64]))
+}
+
+/// Pushes `NAME:1`, after a script has changed its layer and its configuration.
+pub(super) fn push_changed(host: &LabHost, url: &str, name: &str, change: &str) -> Result<()> {
+    let script = format!("{change}\n{MANIFEST}\n{}", push_script(url, "", name));
+    eventually("the push", || with_image(host, name, &script)).map(drop)
+}
+
+fn push_script(url: &str, options: &str, names: &str) -> String {
+    format!(
         r#"send() {{ curl -fsS --noproxy '*' {options} "$@"; }}
-        for name in web by-digest; do
+        for name in {names}; do
           for file in layer.tar config.json; do
             upload=$(send -X POST -w '%header{{location}}' {url}/v2/$name/blobs/uploads/)
             send -T $file "$upload&digest=sha256:$(sha256sum $file | cut -d' ' -f1)"
           done
           send -T oci.json -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' {url}/v2/$name/manifests/1
         done"#
-    );
-    eventually("the push", || with_image(host, "web", &push))?;
-    let sum = output_of(host.command("sha256sum").arg(host.dir().join("image/oci.json")))?;
-    Ok(format!("sha256:{}", &sum.success()?[..64]))
+    )
 }
 
 /// For one node. It finds the registry by a hand-written file, and then by the setting.

@@ -14,7 +14,7 @@ const OPTIONS: &str = "--settle 1s --allow-outage --watch";
 /// A shim starts itself again by its own path, so the release has the real one.
 const SHIM: &str = "containerd-shim-runc-v2";
 
-/// Programs of the release that leave a file when they run.
+/// Programs of the release that leave a file when they do more than print their version.
 const MARKED: [&str; 7] =
     ["containerd", "ctr", "runc", "bridge", "host-local", "loopback", "portmap"];
 
@@ -40,7 +40,7 @@ fn a_release_replaces_the_runtime_and_its_shims_outlive_their_slot() {
         let mark = |name: &str| node.join(format!("{name}-has-run"));
         for name in MARKED {
             let script = format!(
-                "cd \"$OLDPWD\"\n: >{}\nexec {PROGRAMS}/{name} \"$@\"",
+                "cd \"$OLDPWD\"\n[ \"$1\" = --version ] || : >{}\nexec {PROGRAMS}/{name} \"$@\"",
                 mark(name).display()
             );
             cluster.write_hook(&format!("9.3.0/{name}"), &script)?;

@@ -132,6 +132,11 @@ impl LabDisk {
         until("the disk to be unused", UNMOUNT_TIMEOUT, || {
             self.sh("umount \"$DISK\"", "unmount a disk").map_err(|error| format!("{error:#}"))
         })?;
+        // A machine has mounts of its own until its last process has ended. `mount` would take their loop device again.
+        until("the disk to be detached", UNMOUNT_TIMEOUT, || {
+            self.sh("test -z \"$(losetup --associated \"$IMAGE\")\"", "detach a disk")
+                .map_err(|error| format!("{error:#}"))
+        })?;
         self.sh("e2fsck -fy \"$IMAGE\"; test $? -lt 4", "check a disk")?;
         self.mount()
     }
