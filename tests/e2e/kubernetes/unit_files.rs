@@ -33,8 +33,11 @@ fn a_node_keeps_its_files_and_flags_until_its_turn() {
         let mut second = generation(2);
         second["machine"]["files"][3] = json!({"path": DROP_IN, "content": "oom_score = 1"});
         let planned = apply(&cluster, &second, "--dry-run")?.success()?;
-        let is_live = |line: &&str| line.contains("machine.files") && line.contains("(live)");
-        ensure!(planned.lines().filter(is_live).all(|line| line.contains("motd")), "{planned}");
+        for (file, unit) in [(TOKENS, "kube-apiserver"), (DROP_IN, "containerd")] {
+            let restart = format!("needs a restart of {unit}");
+            let is_it = |line: &str| line.contains(file) && line.contains(&restart);
+            ensure!(planned.lines().any(is_it), "{planned}");
+        }
         configure(&cluster, &second.to_string())?;
         let all: [&[&str]; 2] =
             [&["containerd", "kube-apiserver", "kubelet"], &["containerd", "kubelet"]];
