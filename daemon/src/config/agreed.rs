@@ -232,7 +232,7 @@ pub fn missing_devices(devices: &RequiredDevices) -> BTreeMap<String, String> {
     {
         missing.insert(
             disk.display().to_string(),
-            "the machine has no such disk; see `musterctl disks`".to_owned(),
+            "the machine has no such disk; see `musterctl disks -n all`".to_owned(),
         );
     }
     // Muster OS creates links, and reports those that it cannot.
@@ -243,7 +243,7 @@ pub fn missing_devices(devices: &RequiredDevices) -> BTreeMap<String, String> {
     for link in &devices.links {
         let why = match &present {
             Ok(present) if present.iter().any(|one| one.name == *link) => continue,
-            Ok(_) => "the machine has no such link; see `musterctl interfaces`".to_owned(),
+            Ok(_) => "the machine has no such link; see `musterctl interfaces -n all`".to_owned(),
             Err(error) => format!("cannot list the links: {error}"),
         };
         missing.insert(link.clone(), why);

@@ -384,7 +384,7 @@ fn flag_check(
 
 fn missing_unit(unit: &str) -> DisruptionProgress {
     let unit = sanitize(unit);
-    DisruptionProgress::Failed(format!("it runs no unit {unit:?}; see `musterctl services`"))
+    DisruptionProgress::Failed(format!("it runs no unit {unit:?}; see `musterctl services -n all`"))
 }
 
 /// Returns a unit of this node by its name, with its process.

@@ -47,8 +47,10 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
 /// Condition that a stopped etcd waits for, after "its etcd: ".
-const STOPPED_BY_OPERATOR: &str =
-    "an operator has stopped it; `musterctl service start etcd -n NODE` starts it";
+fn stopped_by_operator(group: &RaftGroup) -> String {
+    let node = group.state().name_or_id(&group.me());
+    format!("an operator has stopped it; `musterctl service start etcd -n {node}` starts it")
+}
 
 /// The last spec that was submitted, and when.
 type LastSpec = Option<(EtcdSpec, Instant)>;
@@ -130,7 +132,7 @@ impl EtcdUnitController {
                 reconciled
             };
             let problem = match reconciled {
-                Ok(()) => order.is_stopped.then(|| STOPPED_BY_OPERATOR.to_owned()),
+                Ok(()) => order.is_stopped.then(|| stopped_by_operator(&self.group)),
                 Err(problem) => {
                     warn!(reason = problem, "etcd does not match its assignment");
                     Some(problem)
@@ -259,7 +261,7 @@ impl EtcdUnitController {
         let install =
             tokio::task::spawn_blocking(move || install_staged(&dir, &spec, &staged, digest));
         let installed = install.await.map_err(|error| chain(&error))?;
-        installed.map_err(|error| format!("{}; run `musterctl etcd restore` again", chain(&error)))
+        installed.map_err(|error| format!("{}; repeat `musterctl etcd restore`", chain(&error)))
     }
 
     fn publish_report(&self, state: &ClusterState, status: &EtcdStatus) {

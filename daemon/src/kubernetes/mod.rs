@@ -431,6 +431,7 @@ impl KubernetesController {
                 controllers.spawn("disk-gate", gate);
             }
             let controller = UnitController {
+                node: self.node.name.clone(),
                 definition,
                 obstacle,
                 after: match definition.after {

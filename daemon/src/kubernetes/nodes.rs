@@ -82,7 +82,9 @@ pub(super) async fn run(
         {
             warn!(error = chain(&**error), "cannot update the Nodes of Kubernetes; retrying");
         }
+        // `health` fails without a listing, so that must not wait for the next change of a Node.
         let is_done = (matches!(result, Ok(true)) || failures >= FAST_RETRIES)
+            && status.reader().get(|own| own.kubernetes.has_listed_nodes)
             && drains.len() == seen.2.len()
             && drains.values().all(Option::is_none);
         status.set_drains(drains);

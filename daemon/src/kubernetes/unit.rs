@@ -28,6 +28,7 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Inputs and outputs of the controller.
 #[derive(Debug)]
 pub(super) struct UnitController {
+    pub(super) node: muster_types::NodeName,
     pub(super) definition: &'static UnitDefinition,
     /// The condition of its first start on this machine.
     pub(super) after: StartDependency,
@@ -60,7 +61,8 @@ impl UnitController {
                 Some(format!("its {name}: it has stopped, because the machine goes down"))
             } else if order.is_stopped {
                 Some(format!(
-                    "its {name}: an operator has stopped it; `musterctl service start {name} -n NODE` starts it"
+                    "its {name}: an operator has stopped it; `musterctl service start {name} -n {}` starts it",
+                    self.node
                 ))
             } else {
                 let obstacle = self.obstacle.borrow().clone();

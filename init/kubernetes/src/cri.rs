@@ -87,7 +87,7 @@ impl ImageClient {
     pub(crate) async fn connect(socket: &str) -> io::Result<Self> {
         let silent = |error: io::Error| {
             io::Error::other(if socket == CONTAINERD_SOCKET {
-                format!("containerd does not answer ({error}); see `musterctl services`")
+                format!("containerd does not answer ({error}); see `musterctl services -n all`")
             } else {
                 format!("the container runtime does not answer at {socket} ({error}); start it")
             })

@@ -108,9 +108,10 @@ impl NodeCalls {
             return Ok((*name, unit.clone()));
         }
         if name == MUSTERD {
-            return Err(Status::failed_precondition(
-                "musterd supervises the units and cannot stop itself; try `musterctl restart -n NODE`",
-            ));
+            return Err(Status::failed_precondition(format!(
+                "musterd supervises the units and cannot stop itself; try `musterctl restart -n {}`",
+                self.node.name
+            )));
         }
         let known: Vec<_> = units.keys().map(|unit| unit.as_str()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };

@@ -131,8 +131,8 @@ impl OperatorContext {
             return Ok(());
         }
         Err(not_begun(Status::unavailable(format!(
-            "a promotion needs every control-plane node, and {}; if a machine is lost, run `musterctl node demote` \
-             for it first",
+            "a promotion needs every control-plane node, and {}; `musterctl status` has the next step. Only a machine \
+             that is gone for good needs `musterctl node demote` first",
             obstacles.join(", ")
         ))))
     }

@@ -180,7 +180,7 @@ pub(super) async fn while_there_is_room<T>(
     let watch = async {
         loop {
             if usable_space(directory, reserve)? == 0 {
-                return Err(io::Error::other("the disk is nearly full; see `musterctl df`"));
+                return Err(io::Error::other("the disk is nearly full; see `musterctl df -n all`"));
             }
             tokio::time::sleep(DISK_INTERVAL).await;
         }
@@ -201,7 +201,7 @@ fn check_room(size: u64, free: u64, total: u64) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "the import needs {} MiB, and its disk has {} MiB before kubelet evicts pods; see `musterctl df`",
+        "the import needs {} MiB, and its disk has {} MiB before kubelet evicts pods; see `musterctl df -n all`",
         needed.div_ceil(1 << 20),
         usable >> 20
     )))
