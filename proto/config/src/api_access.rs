@@ -135,7 +135,11 @@ mod tests {
 patches: [{match: {name: a}, patch: {machine: {network: {interfaces: [{vip: {ip: 10.0.0.5}}]}}}}]";
         let (config, role) = (config(text).unwrap(), Role::ControlPlane);
         let [a, b] = ["a", "b"].map(|name| name.parse().unwrap());
-        assert_eq!(config.settings(&a, role).host, config.settings(&b, role).host);
+        for rule in [crate::ListRule::Merge, crate::ListRule::Replace] {
+            let interfaces =
+                |name| config.clone().with_rule(rule).settings(name, role).host.interfaces;
+            assert_eq!(interfaces(&a), interfaces(&b));
+        }
         assert!(config.api_access_of([(&a, role)]).server().is_some());
         assert_eq!(config.api_access_of([(&b, role)]).server(), None);
     }

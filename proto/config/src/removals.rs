@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use muster_types::text::{sanitize_within, short_list};
-use muster_types::{ConfigFiles, FeatureLevel, NodeName, Role};
+use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::Value as Json;
 
 use super::cluster_config::ClusterConfig;
@@ -13,8 +13,7 @@ use super::field::FieldDefinition;
 use super::fields::patches::PATCHES;
 use super::fields::settings::SNAPSHOTS_KEPT;
 use super::lists::{self, ListRule, identity_text};
-use super::plan::written_values;
-use super::source::{from_json, to_json};
+use super::source::to_json;
 use super::tree::{YamlNode, child_path};
 
 /// Keys that say which item of a list a mapping is. The first one that it has counts.
@@ -58,35 +57,6 @@ pub(super) fn name_of(item: &Json) -> String {
     match name {
         Some(name) => identity_text(name),
         None => item.as_str().map_or_else(|| item.to_string(), str::to_owned),
-    }
-}
-
-/// The settings that differ for a node in another role, by their paths.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RoleChange {
-    pub gained: Vec<String>,
-    pub changed: Vec<String>,
-    pub lost: Vec<String>,
-}
-
-/// Compares the settings of a node in two roles. In redacted files, secrets count as equal.
-pub fn role_change(
-    files: &ConfigFiles,
-    level: FeatureLevel,
-    name: &NodeName,
-    from: Role,
-    to: Role,
-) -> RoleChange {
-    let config = ClusterConfig::unchecked(files).with_rule(ListRule::at(level));
-    let before = config.document(name, from);
-    let after = config.document(name, to);
-    let new_values = written_values(&from_json(&after));
-    let mut changed = written_values(&from_json(&before));
-    changed.retain(|path, value| new_values.get(path).is_some_and(|new| new != value));
-    RoleChange {
-        gained: removed_values("", &after, &before),
-        changed: changed.into_keys().collect(),
-        lost: removed_values("", &before, &after),
     }
 }
 

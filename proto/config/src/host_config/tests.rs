@@ -1,15 +1,17 @@
 use muster_types::{FeatureLevel, Role};
 
 use crate::tests::{SECRET, parse, template, template_with};
-use crate::{ClusterConfig, HostConfig, for_workers};
+use crate::{ClusterConfig, HostConfig, ListRule, for_workers};
 
 fn cluster(text: &str) -> Result<ClusterConfig, String> {
     ClusterConfig::parse(&[("a.yaml".to_owned(), text.to_owned())].into())
         .map_err(|e| e.to_string())
 }
 
+/// Returns the settings without the written form of their lists.
 fn host(text: &str) -> HostConfig {
-    cluster(text).unwrap().settings(&"a".parse().unwrap(), Role::Worker).host
+    let config = cluster(text).unwrap().with_rule(ListRule::Replace);
+    config.settings(&"a".parse().unwrap(), Role::Worker).host
 }
 
 const FULL: &str = "machine:
@@ -37,6 +39,17 @@ fn the_fields_of_talos_are_read_shown_and_stored() {
     let reboots: Vec<_> =
         read.values().into_keys().filter(|path| HostConfig::needs_reboot(path)).collect();
     assert_eq!(reboots, read.at_boot().values().into_keys().collect::<Vec<_>>());
+}
+
+#[test]
+fn lists_that_merge_are_stored_with_their_directives() {
+    let text = format!("{FULL}\n  kernel: {{modules: [{{name: nbd, $patch: delete}}]}}");
+    let read = cluster(&text).unwrap().settings(&"a".parse().unwrap(), Role::Worker).host;
+    let stored =
+        muster_compat::check("node/os-host-merged.json", &serde_json::to_vec(&read).unwrap());
+    let own = host("machine: {kernel: {modules: [{name: nbd}, {name: vfio}]}}");
+    let merged = own.with_cluster(&serde_json::from_slice(&stored).unwrap()).unwrap();
+    assert_eq!(merged, host(&format!("{FULL}\n  kernel: {{modules: [{{name: vfio}}]}}")));
 }
 
 #[test]
