@@ -163,8 +163,8 @@ fn collect(tokens: TokenStream, mut lead: String, is_condition: bool, hints: &mu
                 let syn::Lit::Str(text) = syn::Lit::new(literal) else { continue };
                 let text = text.value();
                 // A condition names its next command without the program, and fills in the node.
-                let is_next =
-                    ["next", "with_next"].contains(&lead.as_str()) || text.contains(" NODE");
+                let is_next = ["next", "with_next"].contains(&lead.as_str())
+                    || (text.contains(" NODE") && !text.contains('`'));
                 if is_condition
                     && is_next
                     && lead != "doc"

@@ -57,7 +57,7 @@ pub(super) enum ReleaseError {
     SignsDownload,
     #[error(
         "{} is no private key of minisign without a password\n\
-         try: `musterctl release keygen` for a new one. With a password, let minisign sign manifest.json of \
+         try: `musterctl release keygen FILE` for a new one. With a password, let minisign sign manifest.json of \
          the release, and add its signature with --signature", .0.display()
     )]
     PrivateKey(PathBuf),

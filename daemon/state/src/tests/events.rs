@@ -1,6 +1,6 @@
 use muster_types::{LogIndex, Role};
 
-use crate::command::{AdmitMember, MemberReport, RecordEvent};
+use crate::command::{AdmitMember, MemberReport, RaiseFeatureLevel, RecordEvent};
 use crate::fixtures::*;
 use crate::{Command, CommandOutcome, ObservedEvent, limits, view};
 
@@ -102,6 +102,12 @@ fn a_change_of_address_is_an_event_from_the_third_level_on() {
 #[test]
 fn the_reason_for_a_stop_lasts_until_the_next_start_and_replaces_the_advice_to_remove() {
     let mut replica = TestReplica::with_etcd(3);
+    let level = crate::feature_level::STOP_REASONS;
+    for number in 1..=3 {
+        replica
+            .done(Command::Report(MemberReport { feature_level: Some(level), ..report(number) }));
+    }
+    replica.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level, by: by(ADMIN) }));
     assert!(replica.state.advice_for_silent(&id(2)).contains("node remove node-2"));
     replica.done(record(2, ObservedEvent::NodeStopped { reason: "newer\ndata".to_owned() }, 1));
     // Gossip may find the node alive for a moment after its notice.

@@ -306,7 +306,7 @@ fn explain(node: &SourceNode, path: &str, findings: &mut Vec<Finding>) {
         Some(why) => why,
         None if key == "extraManifests" => "Muster downloads none; use `musterctl config upload`",
         None if path.starts_with("machine.systemDiskEncryption") => {
-            "Muster OS encrypts with the TPM; see `musterctl init --encrypt`"
+            "Muster OS encrypts with the TPM; a new cluster gets that from `musterctl init --encrypt`"
         }
         None if path.starts_with("cluster.network.cni.") => {
             "Muster downloads no manifest; install the pod network with cluster.helmCharts"
