@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
+use muster_tests::ctl::output_of;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 use serde_json::{Value, json};
@@ -172,7 +173,9 @@ fn a_demotion_erases_all_that_a_worker_does_not_need_and_nothing_beyond_a_mount_
         fs::create_dir(&backups)?;
         fs::write(backups.join("1.db"), "a backup")?;
         let in_state = |cluster: &LabCluster, script: &str| {
-            cluster.node("cp-3").host.script(&format!("cd {} && {script}", state.display()))
+            let mut shell = cluster.node("cp-3").host.command("sh");
+            shell.args(["-ec", &format!("cd {} && {script}", state.display())]);
+            output_of(&mut shell)?.success()
         };
         in_state(
             &cluster,
