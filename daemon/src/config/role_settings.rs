@@ -252,7 +252,7 @@ mod tests {
 
     fn file(machine: &str, patches: &str) -> NodeFileSummary {
         let text = format!(
-            "machine: {{{machine}}}\ncluster: {{clusterName: a, expect: 1, operators: [{{name: a, role: admin, \
+            "machine: {{type: auto, {machine}}}\ncluster: {{clusterName: a, expect: 1, operators: [{{name: a, role: admin, \
              publicKey: 'ecdsa-p256:AgcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH'}}]}}\n{patches}"
         );
         let document = ConfigDocument::parse_without_token(&text).unwrap();
