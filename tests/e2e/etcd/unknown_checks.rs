@@ -51,7 +51,7 @@ fn a_dead_node_removes_no_check_and_passes_none_that_needs_its_answer() {
 #[test]
 fn a_large_etcd_is_unknown_until_the_hinted_command_compares_it() {
     scenario("unknown-large-etcd", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         let fill = "for key in $(seq 190); do head -c 1450000 /dev/zero | tr '\\0' x | \

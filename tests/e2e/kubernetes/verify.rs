@@ -25,7 +25,10 @@ spec:
     required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [cp-1]}]}]}
 ";
 
-const NAMESPACE: &str = "cluster: {inlineManifests: [{name: a, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}]}";
+/// A manifest whose workload lacks no pod.
+const WORKLOAD: &str = "cluster: {inlineManifests: [{name: a, contents: '{apiVersion: apps/v1, kind: Deployment, \
+    metadata: {name: a, namespace: default}, spec: {replicas: 0, selector: {matchLabels: {app: a}}, \
+    template: {metadata: {labels: {app: a}}, spec: {containers: [{name: a, image: a}]}}}}'}]}";
 
 #[test]
 fn verify_finds_what_is_broken_and_leaves_nothing() {
@@ -70,7 +73,7 @@ fn without_the_api_server_health_and_verify_name_what_they_have_not_seen() {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         cluster.start_all()?;
         until_ready(&cluster)?;
-        configure(&cluster, NAMESPACE)?;
+        configure(&cluster, WORKLOAD)?;
         let ids = |health: &Value, result: &str| -> Vec<String> {
             let checks = health["checks"].as_array().into_iter().flatten();
             let checks = checks.filter(|check| result.is_empty() || check["result"] == result);

@@ -77,11 +77,11 @@ impl CommandError for WaitError {
 /// Returns the command that takes a version back. That removes what the version has added, which needs `--yes`. So it
 /// names the context: the current one may be another.
 fn way_back(version: u64, context: &str) -> String {
+    let is_plain = context.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
+    let context = if is_plain { context.to_owned() } else { shell_word(context) };
     match version.saturating_sub(1) {
         0 => "musterctl config status".to_owned(),
-        before => {
-            format!("musterctl config rollback {before} --yes --context {}", shell_word(context))
-        }
+        before => format!("musterctl config rollback {before} --yes --context {context}"),
     }
 }
 
