@@ -121,6 +121,8 @@ impl NodeSettings {
     /// Returns a sentence for each file of `before` that these settings lack, although a unit still needs it.
     pub fn missing_files(&self, before: &Self, role: Role) -> Vec<String> {
         let mut all = before.all_files();
+        // A file that is gone names no other.
+        all.values_mut().for_each(|file| file.content.clear());
         all.extend(self.all_files());
         let mut sentences = Vec::new();
         for unit in units_of(role) {

@@ -96,7 +96,7 @@ fn a_file_is_missing_only_if_it_was_there_and_is_still_named() {
         settings(flag, &files[..1]).missing_files(&before, Role::ControlPlane),
         ["kube-apiserver would lose /etc/key, which /etc/a names"]
     );
-    assert_eq!(without_files.missing_files(&before, Role::ControlPlane).len(), 2);
+    assert_eq!(without_files.missing_files(&before, Role::ControlPlane).len(), 1);
     assert_eq!(without_files.missing_files(&before, Role::Worker), [""; 0]);
     assert_eq!(without_files.missing_files(&without_files, Role::ControlPlane), [""; 0]);
     assert_eq!(settings(json!({}), &[]).missing_files(&before, Role::ControlPlane), [""; 0]);
