@@ -55,6 +55,10 @@ pub(super) fn unapplied_config(
         return Some(format!("{}: {}: {}", node.name, disk.path, disk.message));
     }
     let problems = config.problems.iter().filter(|one| !one.harmless).count();
+    if problems > 0 && config.failures().next().is_none() {
+        let units = sanitize(&config.outdated_units.join(", "));
+        return Some(format!("{}: `musterctl config rollout` must restart {units}", node.name));
+    }
     if problems > 0 {
         return Some(format!("{} has {}", node.name, counted(problems, "problem")));
     }
