@@ -94,13 +94,16 @@ pub fn failures() -> Vec<String> {
 
 /// Keeps the cache current. Never returns. While it keeps failing, it is among the [`failures`].
 pub async fn run<T: WatchedResource>(client: KubernetesApiClient, cache: &WatchCache<T>) {
+    run_with_health(client, cache, &reported_health::<T>()).await;
+}
+
+/// Returns a health that is among the [`failures`] until it is dropped.
+pub fn reported_health<T: WatchedResource>() -> Arc<WatchHealth> {
     let health = Arc::new(WatchHealth::default());
-    {
-        let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-        running.retain(|(_, health)| health.strong_count() > 0);
-        running.push((T::PATHS[0], Arc::downgrade(&health)));
-    }
-    run_with_health(client, cache, &health).await;
+    let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+    running.retain(|(_, health)| health.strong_count() > 0);
+    running.push((T::PATHS[0], Arc::downgrade(&health)));
+    health
 }
 
 /// Like [`run`], for a caller that reports the failures itself.

@@ -2,7 +2,6 @@
 
 mod fetch;
 mod origin;
-mod problem;
 mod request;
 mod status;
 mod step;
@@ -24,8 +23,8 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
+use tracing::warn;
 
-use self::problem::LastingProblem;
 use self::step::{Situation, Step};
 use super::context::{CallContext, OperatorContext, refusal_status};
 use crate::config::agreed;
@@ -133,7 +132,7 @@ impl Controller<'_> {
         let inputs = |state: &ClusterState| {
             (state.config_version(), state.object_change().map(|it| it.index), state.etcd_history())
         };
-        let mut problem = LastingProblem::default();
+        let (health, mut logged) = (watch::reported_health::<Generation>(), None);
         while self.context.follows_object() {
             objects.mark_unchanged();
             let seen = inputs(&self.context.group.state());
@@ -148,7 +147,15 @@ impl Controller<'_> {
                 false
             });
             let failed_step = self.failure.as_ref().map(|(_, why, _)| why.clone());
-            problem.observe(self.error.take().or(failed_step), Instant::now());
+            let error = self.error.take().or(failed_step);
+            match &error {
+                Some(reason) => health.fail(reason),
+                None => health.succeed(),
+            }
+            if let Some(reason) = error.as_ref().filter(|_| error != logged) {
+                warn!(reason, "cannot follow the MusterConfig object");
+            }
+            logged = error;
             tokio::select! {
                 _ = objects.changed() => {}
                 Ok(_) = states.wait_for(|state| inputs(state) != seen) => {}
