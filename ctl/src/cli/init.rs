@@ -250,6 +250,7 @@ impl NewCluster {
             local,
             bootstrap,
             release_keys: self.release_keys.trusted.clone(),
+            owes_release_keys: true,
             unknown: std::collections::BTreeMap::new(),
         };
         let mut files = new_files(directory, &description, &self.identity, &self.token)?;

@@ -286,6 +286,9 @@ impl ApiClient {
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
         let reply = self.call_only((kind, what), message, call).await?;
+        if self.node.is_none() && self.context.description.owes_release_keys {
+            Box::pin(self.give_first_release_keys()).await;
+        }
         self.after_call().await;
         Ok(reply)
     }

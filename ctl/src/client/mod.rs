@@ -8,6 +8,7 @@ mod bootstrap;
 mod classify;
 mod endpoint;
 mod error;
+mod first_release_keys;
 mod node_guard;
 mod nodes;
 pub(crate) mod permit;

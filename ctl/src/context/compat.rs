@@ -16,6 +16,7 @@ fn a_context_is_read_as_it_was_written() {
         cluster_id: Some(ClusterId::from_bytes([7; 32])),
         local: Some(PathBuf::from("/var/lib/demo")),
         release_keys: Vec::new(),
+        owes_release_keys: false,
         bootstrap: None,
         unknown: BTreeMap::new(),
     };

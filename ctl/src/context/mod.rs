@@ -148,9 +148,12 @@ pub(crate) struct ContextFile {
     /// Directory of a cluster that `cluster create` runs on this machine. None for any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) local: Option<PathBuf>,
-    /// Keys that `init` chose for signing releases. The first import makes the cluster trust them.
+    /// Keys that `init` chose for signing releases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) release_keys: Vec<MinisignKey>,
+    /// This context has not given those keys to the cluster yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) owes_release_keys: bool,
     /// The machines that this context has permitted to found its cluster. Only the one context that may permit a
     /// bootstrap has it, until it meets a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -165,7 +168,7 @@ pub(crate) const FORMAT: u32 = 1;
 
 /// The fields of a [`ContextFile`]. A new one must differ from these by more than two letters, or an
 /// older `musterctl` takes it for a typing error.
-const FIELDS: [&str; 9] = [
+const FIELDS: [&str; 10] = [
     "format",
     "clusterName",
     "operator",
@@ -174,6 +177,7 @@ const FIELDS: [&str; 9] = [
     "clusterId",
     "local",
     "releaseKeys",
+    "owesReleaseKeys",
     "bootstrap",
 ];
 
@@ -331,6 +335,7 @@ impl ClusterContext {
             endpoints,
             local: None,
             bootstrap: None,
+            owes_release_keys: false,
             ..self.description.clone()
         };
         let path = directory.join(FILE);

@@ -292,6 +292,7 @@ mod tests {
             cluster_id: None,
             local: None,
             release_keys: Vec::new(),
+            owes_release_keys: false,
             unknown: std::collections::BTreeMap::new(),
         };
         let files =

@@ -55,8 +55,8 @@ pub enum ReleaseProgramError {
 }
 
 /// The next step where the configuration trusts no key.
-pub const NO_KEYS: &str = "this cluster trusts no release key; add the public key to \
-    cluster.releases.keys with `musterctl config edit`";
+pub const NO_KEYS: &str = "this cluster trusts no release key; `musterctl release public-key` prints \
+    yours; add it to cluster.releases.keys with `musterctl config edit`";
 
 impl NodeReleases {
     /// Creates the handle for a state directory. Reads nothing yet.
@@ -175,6 +175,16 @@ pub fn manifest_of_images(bytes: Vec<u8>) -> Result<SignedManifest, String> {
         return Err("the manifest is not that of an archive of images".to_owned());
     }
     Ok(signed)
+}
+
+/// Returns the keys of a configuration or, if it has none, those that `musterctl init` has chosen.
+pub fn keys_in_force(configured: ReleaseTrust, first: Vec<String>) -> ReleaseTrust {
+    if configured.keys.is_empty() { ReleaseTrust { keys: first, threshold: 1 } } else { configured }
+}
+
+/// Returns the state's first keys as text.
+pub fn first_keys(state: &muster_state::ClusterState) -> Vec<String> {
+    state.first_release_keys().into_iter().flatten().map(ToString::to_string).collect()
 }
 
 /// Converts the keys of a configuration. `None` if it has none.

@@ -205,6 +205,7 @@ impl ClusterState {
             | Command::ApproveApplicant(_)
             | Command::ChangeRoles(_)
             | Command::SetStandby(_)
+            | Command::SetFirstReleaseKeys(_)
             | Command::RecordObjectChange(_)
             | Command::Remove(_)
             | Command::DeclareDestroyed(_)
@@ -292,6 +293,9 @@ impl ClusterState {
             Command::ChangeRoles(change) => {
                 let (action, subject) = self.describe_roles(change);
                 (change.by, action, subject)
+            }
+            Command::SetFirstReleaseKeys(set) => {
+                (set.by, AuditAction::TrustReleaseKeys, set.describe())
             }
             Command::SetStandby(set) => {
                 (set.by, AuditAction::SetStandby, self.describe_standby(set))

@@ -130,6 +130,8 @@ pub enum Command {
     SetStandby(SetStandby),
     /// Records what a change of role would do to the settings in a `node.yaml`. A repetition is harmless.
     RecordNodeFile(RecordNodeFile),
+    /// Sets or ends the release keys that `musterctl init` has chosen.
+    SetFirstReleaseKeys(SetFirstReleaseKeys),
     /// Records the progress of a change from the object in Kubernetes.
     RecordObjectChange(Box<RecordObjectChange>),
     /// Deletes a revoked token.
@@ -525,6 +527,13 @@ pub struct AddRelease {
 pub struct RemoveRelease {
     /// Resolved by the caller, so that a retry cannot hit a newer release of the same version.
     pub digest: Digest,
+    pub by: AuditActor,
+}
+
+/// Only the first one with keys has an effect. One without keys ends them for good.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetFirstReleaseKeys {
+    pub keys: Vec<muster_release::MinisignKey>,
     pub by: AuditActor,
 }
 

@@ -178,7 +178,7 @@ fn report_with_release() -> MemberReport {
     MemberReport { feature_level: Some(FeatureLevel(2)), releases, ..report(1) }
 }
 
-fn commands_of_level_two() -> [(&'static str, Command); 18] {
+fn commands_of_level_two() -> [(&'static str, Command); 19] {
     let put = PutOperator {
         public_key: operator_key(210),
         name: "bob".to_owned(),
@@ -197,6 +197,10 @@ fn commands_of_level_two() -> [(&'static str, Command); 18] {
         ("change-roles", crate::roles::tests::change(LogIndex(7), Some(3), Some(4))),
         ("set-standby", crate::roles::tests::standby(4, true)),
         ("record-node-file", crate::roles::tests::node_file(4, "{}")),
+        (
+            "set-first-release-keys",
+            crate::first_release_keys::tests::set(&[crate::first_release_keys::tests::KEY]),
+        ),
         ("record-object-change", crate::gitops::tests::sample()),
         ("declare-destroyed", crate::tests::key_holders::destroyed(4, ADMIN)),
         ("list-applicant", Command::ListApplicant(admit(4, Role::ControlPlane))),
@@ -249,6 +253,14 @@ fn key_holders_are_read_as_they_were_written() {
     let mut replica = crate::tests::key_holders::cluster(6);
     replica.run(crate::fixtures::remove(4));
     guarded("key-holder", &replica.state.key_holders[0]);
+}
+
+#[test]
+fn first_release_keys_are_read_as_they_were_written() {
+    use crate::first_release_keys::tests::{KEY, set};
+    let mut replica = crate::tests::key_holders::cluster(7);
+    replica.done(set(&[KEY]));
+    guarded("first-release-keys", &replica.state.first_release_keys);
 }
 
 #[test]
@@ -314,6 +326,7 @@ fn every_command_has_a_sample() {
         Command::SetStandby(_) => 38,
         Command::RecordObjectChange(_) => 39,
         Command::RecordNodeFile(_) => 40,
+        Command::SetFirstReleaseKeys(_) => 41,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -321,7 +334,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..41).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..42).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

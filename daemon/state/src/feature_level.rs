@@ -89,6 +89,9 @@ pub const NODE_FILES: FeatureLevel = FeatureLevel(7);
 /// The level of changes from the object in Kubernetes.
 const GITOPS: FeatureLevel = FeatureLevel(6);
 
+/// The level of the release keys that `musterctl init` has chosen.
+pub const FIRST_RELEASE_KEYS: FeatureLevel = FeatureLevel(7);
+
 /// Gates of rollouts on objects of Kubernetes.
 const GATES: FeatureLevel = FeatureLevel(6);
 
@@ -117,6 +120,7 @@ impl Command {
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::Once(once) => once.command.feature_level().max(REQUEST_IDS),
+            Self::SetFirstReleaseKeys(_) => FIRST_RELEASE_KEYS,
             Self::Remove(RemoveMember { by: AuditActor::RemoteOperator(_), .. })
             | Self::CreateToken(CreateToken { by: AuditActor::RemoteOperator(_), .. })
             | Self::RevokeToken(RevokeToken { by: AuditActor::RemoteOperator(_), .. })

@@ -22,6 +22,7 @@ mod event;
 mod evidence;
 mod failure_tolerance;
 pub mod feature_level;
+mod first_release_keys;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
 mod founding;
@@ -139,6 +140,8 @@ pub struct ClusterState {
     roles: roles::Roles,
     #[serde(skip_serializing_if = "Option::is_none")]
     object_change: Option<std::sync::Arc<gitops::ObjectChange>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_release_keys: Option<Vec<muster_release::MinisignKey>>,
     /// The token that was deleted last.
     #[cfg(feature = "next")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -232,6 +235,7 @@ impl ClusterState {
             Command::ChangeRoles(change) => self.change_roles(at, change),
             Command::SetStandby(set) => self.set_standby(set),
             Command::RecordNodeFile(record) => self.record_node_file(record),
+            Command::SetFirstReleaseKeys(set) => self.set_first_release_keys(set),
             Command::RecordObjectChange(record) => self.record_object_change(at, record),
             #[cfg(feature = "next")]
             Command::DeleteToken(delete) => self.delete_token(delete),

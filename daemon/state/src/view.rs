@@ -59,6 +59,12 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
             .map(|a| a.digest.as_bytes().to_vec())
             .collect(),
         roles_index: state.roles_version().index.0,
+        first_release_keys: state
+            .first_release_keys()
+            .into_iter()
+            .flatten()
+            .map(ToString::to_string)
+            .collect(),
         is_delta: false,
         departed: Vec::new(),
         admins: lasting_admins(state).map(|key| key.to_string()).collect(),

@@ -59,6 +59,7 @@ with_call_actions! {
     ConfirmConfig "confirm-config" "a version on trial was confirmed";
     RevertConfig "revert-config" "a version on trial was not confirmed in time";
     ImportRelease "import-release" "a release was added to those that all nodes keep";
+    TrustReleaseKeys "trust-release-keys" "the cluster began to trust the release keys that `init` chose, or the configuration replaced them";
     RemoveRelease "remove-release" "a release was removed from all nodes";
     RaiseFeatureLevel "raise-feature-level" "an upgrade was finished";
     StartRollout "start-rollout" "a rollout was started";

@@ -12,6 +12,7 @@ mod endpoint;
 mod failover;
 mod first_kubeconfig;
 mod floating;
+mod gitops;
 mod images;
 mod kubeadm;
 mod kubectl;

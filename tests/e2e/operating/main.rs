@@ -4,6 +4,7 @@ mod bad_input;
 mod components;
 mod config;
 mod dashboard;
+mod first_release_keys;
 mod import;
 mod limits;
 mod lists;

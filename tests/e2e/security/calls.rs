@@ -200,10 +200,15 @@ pub(super) const CALLS: &[Row] = &[
 /// Calls whose command does not end by itself. The tests in tests/e2e/security/audit.rs run it.
 const ENDLESS: &[OperatorMethod] = &[OperatorMethod::WatchAudit];
 
+/// Calls that have no command: any command of a new context makes them.
+const IMPLICIT: &[OperatorMethod] = &[OperatorMethod::TrustFirstReleaseKeys];
+
 /// Fails when the operator API has a call without a row.
 pub(super) fn every_call_has_a_row() -> Result<()> {
     for call in OperatorMethod::ALL {
-        let has_row = CALLS.iter().any(|row| row.call == *call) || ENDLESS.contains(call);
+        let has_row = CALLS.iter().any(|row| row.call == *call)
+            || ENDLESS.contains(call)
+            || IMPLICIT.contains(call);
         ensure!(has_row, "the call {} has no row in CALLS", call.as_str());
     }
     Ok(())

@@ -19,9 +19,9 @@ pub(crate) async fn list_releases(api: &mut ApiClient) -> Result<ListReleasesRep
 }
 
 pub(super) async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-    let ListReleasesReply { releases, members } = list_releases(api).await?;
+    let ListReleasesReply { releases, members, trusted_keys, .. } = list_releases(api).await?;
     let releases = releases.into_iter().map(|release| ReleaseView::new(release, members)).collect();
-    Ok(out.show(&Releases { releases })?)
+    Ok(out.show(&Releases { releases, trusted_keys })?)
 }
 
 pub(super) async fn remove(
@@ -45,8 +45,10 @@ pub(crate) async fn remove_release(
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Releases {
     releases: Vec<ReleaseView>,
+    trusted_keys: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -122,6 +124,9 @@ impl Render for Releases {
                 let why = problem.as_deref().map_or_default(|why| format!(": {why}"));
                 lines.push(format!("{node} has {has} of {all} of {}{why}", release.version));
             }
+        }
+        if !self.trusted_keys.is_empty() {
+            lines.push(format!("Trusted keys: {}", self.trusted_keys.join(", ")));
         }
         lines.join("\n")
     }

@@ -8,6 +8,7 @@ mod import;
 mod keygen;
 mod list;
 mod os;
+mod public_key;
 mod push;
 mod registry;
 mod runtime;
@@ -39,12 +40,13 @@ use crate::output::Printer;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReleaseCommand {
     Keygen(Keygen),
+    PublicKey(public_key::PublicKey),
     Build(Build),
     Sign(Sign),
     Verify(Verify),
     Push(Push),
     Import(Import),
-    /// List the releases that every node keeps, and the nodes that do not have all of them yet
+    /// List the releases that every node keeps, the nodes that do not have all of them yet, and the trusted keys
     #[command(after_help = "Examples:\n  musterctl release list")]
     List,
     /// Remove a release from every node
@@ -64,6 +66,7 @@ impl ReleaseCommand {
     ) -> Result<(), CommandFailure> {
         match self {
             Self::Keygen(keygen) => keygen.run(out),
+            Self::PublicKey(key) => key.run(api, out),
             Self::Build(build) => build.run(out).await,
             Self::Sign(sign) => sign.run(out),
             Self::Verify(verify) => verify.run(out),

@@ -65,12 +65,22 @@ fn add(text: &str, origin: &Path, signed: &mut SignedManifest) -> Result<(), Rel
 
 /// Signs the manifest. The comment, which is signed too, names the release.
 fn sign(key: &Path, signed: &SignedManifest) -> Result<String, CommandFailure> {
-    let text = files::read(key, MAX_FILE)?;
-    let secret = secret_key(&text).ok_or_else(|| ReleaseError::PrivateKey(key.to_owned()))?;
+    let secret = read_key(key)?;
     let manifest = signed.manifest();
     let comment = format!("Muster {} for {}", manifest.version, manifest.architecture);
     let signature = minisign::sign(None, &secret, signed.as_bytes(), Some(&comment), None);
     Ok(signature.map_err(ReleaseError::Sign)?.into_string())
+}
+
+/// Returns the public part of the private key in a file.
+pub(super) fn public_key(key: &Path) -> Result<String, CommandFailure> {
+    let public = minisign::PublicKey::from_secret_key(&read_key(key)?);
+    Ok(public.map_err(|_| ReleaseError::PrivateKey(key.to_owned()))?.to_base64())
+}
+
+fn read_key(key: &Path) -> Result<SecretKey, CommandFailure> {
+    let text = files::read(key, MAX_FILE)?;
+    Ok(secret_key(&text).ok_or_else(|| ReleaseError::PrivateKey(key.to_owned()))?)
 }
 
 /// Reads a private key without a password.

@@ -1,5 +1,5 @@
-//! The keys with which a cluster verifies releases. `node.yaml` has no part of the cluster's configuration, so the
-//! keys that `init` chose wait in the context until the first import.
+//! The keys with which a cluster verifies releases. The owner's first import also writes the keys that `init` chose into
+//! the configuration: a cluster below feature level 7, and a machine of 0.2.0 that joins later, know no others.
 
 use muster_config::ReleaseTrust;
 use muster_release::{MinisignKey, SignedManifest, TrustedKeys, VerifyError};
@@ -50,7 +50,13 @@ impl ClusterKeys {
         let initial = api.context().description.release_keys.iter();
         let initial: Vec<_> = initial.map(MinisignKey::to_string).collect();
         let mut trust = config::release_trust(api).await?;
-        let is_pending = trust.keys.is_empty()
+        let mut takes_initial = false;
+        if trust.keys.is_empty() {
+            let listed = super::list_releases(api).await?;
+            takes_initial = !listed.first_keys_have_ended;
+            trust.keys = listed.trusted_keys;
+        }
+        let is_pending = takes_initial
             && !initial.is_empty()
             && !config::has_version_with_message(api, MESSAGE).await?;
         if is_pending {

@@ -21,6 +21,7 @@ mod etcd_upgrade;
 mod fan_out;
 mod files;
 mod finish_upgrade;
+pub mod first_release_keys;
 mod floating_check;
 mod forward;
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
-use crate::releases::{NO_KEYS, trusted_keys};
+use crate::releases::{NO_KEYS, first_keys, keys_in_force, trusted_keys};
 
 impl OperatorContext {
     pub(super) async fn import_release(
@@ -98,7 +98,15 @@ impl OperatorContext {
         let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
         let releases = state.releases().iter().map(|release| describe(&state, release, &nodes));
         let members = u32::try_from(state.members().len()).unwrap_or(u32::MAX);
-        Ok(wire::ListReleasesReply { releases: releases.collect(), members })
+        // `config status` reports a configuration that this node cannot read.
+        let trusted_keys = trust(&state).map_or_default(|trust| trust.keys);
+        let first_keys_have_ended = state.first_release_keys().is_some_and(<[_]>::is_empty);
+        Ok(wire::ListReleasesReply {
+            releases: releases.collect(),
+            members,
+            trusted_keys,
+            first_keys_have_ended,
+        })
     }
 
     pub(super) async fn remove_release(
@@ -138,10 +146,14 @@ pub(super) fn verify(state: &ClusterState, signed: &SignedManifest) -> Result<()
     verified.map(drop).map_err(|error| Status::failed_precondition(format!("{error}; {next}")))
 }
 
-/// Returns the keys that the configuration in force trusts.
-fn keys(state: &ClusterState) -> Result<TrustedKeys, Status> {
+fn trust(state: &ClusterState) -> Result<muster_config::ReleaseTrust, Status> {
     let config = crate::config::agreed::of_state(state).map_err(Status::failed_precondition)?;
-    let keys = trusted_keys(&config.releases());
+    Ok(keys_in_force(config.releases(), first_keys(state)))
+}
+
+/// Returns the keys that the cluster trusts.
+fn keys(state: &ClusterState) -> Result<TrustedKeys, Status> {
+    let keys = trusted_keys(&trust(state)?);
     let keys = keys.map_err(|error| Status::failed_precondition(error.to_string()))?;
     keys.ok_or_else(|| Status::failed_precondition(NO_KEYS))
 }

@@ -24,6 +24,7 @@ fn peer(number: u8) -> Peer {
 fn view() {
     let view = ClusterView {
         roles_index: 0,
+        first_release_keys: Vec::new(),
         timeline: 1,
         feature_level: 3,
         index: 7,

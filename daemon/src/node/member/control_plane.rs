@@ -155,6 +155,10 @@ fn act_for_operators(
     tasks
         .spawn("survey", operator::survey::run(Arc::clone(&context), status.clone(), stop.clone()));
     tasks.spawn("healing", operator::healing::run(Arc::clone(&context), stop.clone()));
+    tasks.spawn(
+        "release keys",
+        operator::first_release_keys::run(Arc::clone(&context), stop.clone()),
+    );
     tasks.spawn("gitops", operator::gitops::run(Arc::clone(&context), stop.clone()));
     context
 }

@@ -24,7 +24,7 @@ use self::fetch::Fetch;
 pub use self::inputs::ReleaseController;
 use super::uploads::KeptUploads;
 use crate::process::tick::next_tick;
-use crate::releases::trusted_keys;
+use crate::releases::{first_keys, keys_in_force, trusted_keys};
 use crate::status::NodeStatus;
 
 /// Interval at which the catalogue is compared with the disk, unless it or the configuration changes earlier.
@@ -49,8 +49,9 @@ impl ReleaseController {
         let mut fetches = BTreeMap::<Digest, Fetch>::new();
         let mut unwanted = BTreeMap::<Digest, Instant>::new();
         let mut uploads = KeptUploads::default();
+        let mut first = Vec::new();
         while !stop.is_cancelled() {
-            self.read_keys();
+            self.read_keys(&mut first);
             let listed = self.status.reader().get(listed);
             if let (Some(catalogue), archives) = listed.clone() {
                 // A worker keeps no uploads.
@@ -105,14 +106,17 @@ impl ReleaseController {
         }
     }
 
-    /// Reads the trusted keys, if the configuration has changed.
-    fn read_keys(&mut self) {
-        if !self.config.has_changed().unwrap_or_default() {
+    /// Reads the trusted keys, if the configuration or the cluster's first keys have changed.
+    fn read_keys(&mut self, known_first: &mut Vec<String>) {
+        let first = self.status.reader().get(first_release_keys);
+        if !self.config.has_changed().unwrap_or_default() && first == *known_first {
             return;
         }
+        known_first.clone_from(&first);
         let Some(config) = self.config.borrow_and_update().clone() else { return };
         let keys = |config: Arc<ClusterConfig>| {
-            trusted_keys(&config.releases()).map_err(|error| error.to_string())
+            trusted_keys(&keys_in_force(config.releases(), first))
+                .map_err(|error| error.to_string())
         };
         match config.config.clone().and_then(keys) {
             Ok(keys) => self.releases.set_trusted(keys),
@@ -152,6 +156,13 @@ type Listed = (Option<BTreeSet<Digest>>, Vec<Digest>);
 
 fn listed(node: &NodeStatus) -> Listed {
     (catalogue(node), node.image_archives())
+}
+
+fn first_release_keys(node: &NodeStatus) -> Vec<String> {
+    match &node.group {
+        Some(group) => first_keys(&group.state()),
+        None => node.cluster_view.as_ref().map_or_default(|view| view.first_release_keys.clone()),
+    }
 }
 
 /// The releases that every node keeps: on a control-plane node by its state, on a worker by its view of the
