@@ -72,6 +72,11 @@ pub(super) fn follows_object(state: &ClusterState) -> bool {
 pub(super) fn object(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
     let Some(change) = state.object_change() else { return RuleOutcome::Checked(Vec::new()) };
+    if state.has_foreign_object() {
+        return found(
+            ["etcd has the data of another cluster, so no object is followed".to_owned()],
+        );
+    }
     if change.history != state.etcd_history() {
         return found(["etcd was restored, and the object may be an old one".to_owned()]);
     }

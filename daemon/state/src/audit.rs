@@ -233,6 +233,17 @@ impl ClusterState {
         Some(AuditDraft { actor, actor_name, action, subject, record_refusals })
     }
 
+    fn describe_revert(&self, version: ConfigVersion) -> String {
+        match self.config_trial().filter(|_| self.feature_level() >= REVERT_REASON) {
+            Some(trial) => format!(
+                "config version {version}: not confirmed within {} s, back to version {}",
+                trial.length.as_duration().as_secs(),
+                trial.previous
+            ),
+            None => format!("config version {version}"),
+        }
+    }
+
     /// Describes a change of the feature level, the configuration, the releases or the images, a removal or a recovery.
     fn describe_change(
         &self,
@@ -252,17 +263,7 @@ impl ClusterState {
                 (confirm.by, AuditAction::ConfirmConfig, config(confirm.version))
             }
             Command::EndTrial(end) => {
-                let subject =
-                    match self.config_trial().filter(|_| self.feature_level() >= REVERT_REASON) {
-                        Some(trial) => format!(
-                            "{}: not confirmed within {} s, back to version {}",
-                            config(end.version),
-                            trial.length.as_duration().as_secs(),
-                            trial.previous
-                        ),
-                        None => config(end.version),
-                    };
-                (AuditActor::Cluster, AuditAction::RevertConfig, subject)
+                (AuditActor::Cluster, AuditAction::RevertConfig, self.describe_revert(end.version))
             }
             Command::AddRelease(add) => {
                 (add.by, AuditAction::ImportRelease, releases::describe(&add.release))

@@ -465,7 +465,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "kubernetes-watches",
-        name: "routes and DNS follow the Kubernetes API",
+        name: "routes, DNS and GitOps follow the Kubernetes API",
         severity: Warning,
         scope: Kubernetes,
         reads: &[Nodes],
