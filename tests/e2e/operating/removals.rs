@@ -202,7 +202,7 @@ fn a_stored_blank_condition_is_named_and_keeps_no_member_from_starting() {
         let mut cluster = old_states::unpack(lab, &old_states::plan(), RELEASE_0_1)?;
         let blank = json!({"match": {"role": "worker", "name": null}, "patch": {"machine": {}}});
         let mut document = cluster.document()?;
-        document["patches"] = json!([blank]);
+        document["patches"].as_array_mut().context("no patches")?.push(blank);
         cluster.write_config(&cluster.config, &document)?;
         let mut check = cluster.node("cp-1").host.command(binary("musterd")?);
         check.arg("--check").arg("--config").arg(&cluster.config);
