@@ -106,6 +106,14 @@ impl UnitSettingsSource for KeptOrCurrent {
             }
             if Instant::now() >= deadline {
                 warn!(unit, "a unit starts although its files may not be written yet");
+                // With the files that it really reads, its restart stays pending, and the new ones count as untried.
+                let written = self.status.get(|node| node.config.written_files.get(unit).cloned());
+                let mut settings = settings;
+                match written {
+                    Some(files) if files.is_empty() => drop(settings.documents.files.remove(unit)),
+                    Some(files) => drop(settings.documents.files.insert(unit.to_owned(), files)),
+                    None => {}
+                }
                 return settings;
             }
             std::thread::sleep(FILES_INTERVAL);
