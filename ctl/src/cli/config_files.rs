@@ -9,8 +9,8 @@ use muster_config::{
     SourceNode, merge_patch,
 };
 use muster_messages::operator::ConfigFile;
-use muster_types::ConfigFiles;
 use muster_types::text::short_lines;
+use muster_types::{ConfigFiles, Role};
 use similar::TextDiff;
 
 use crate::cli::failure::{CommandError, ExitCode};
@@ -195,11 +195,16 @@ pub(super) fn check_first_version(files: &ConfigFiles) -> Result<ClusterConfig, 
     let config = ClusterConfig::parse(files).map_err(ConfigInputError::Invalid)?;
     let empty = ClusterConfig::default();
     config.check_additions(&empty, None).map_err(ConfigInputError::RefusedAdditions)?;
-    let deletions = config.new_idle_deletions(&empty);
-    if deletions.is_empty() {
+    config.check_unit_files_alone().map_err(ConfigInputError::RefusedAdditions)?;
+    let mut lines = config.new_idle_deletions(&empty);
+    // The role of a named node is not known either.
+    let as_worker = config.merge_problems(&config.sample_nodes(Role::Worker));
+    let as_control_plane = config.merge_problems(&config.sample_nodes(Role::ControlPlane));
+    lines.extend(as_worker.intersection(&as_control_plane).cloned());
+    if lines.is_empty() {
         Ok(config)
     } else {
-        Err(ConfigInputError::RefusedAdditions(short_lines(deletions)))
+        Err(ConfigInputError::RefusedAdditions(short_lines(lines)))
     }
 }
 

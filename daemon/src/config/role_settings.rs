@@ -28,6 +28,9 @@ pub(crate) struct NodeFileSummary {
     worker: RoleSummary,
     /// Paths of the settings that have another value in each role.
     differing: Vec<String>,
+    /// The network of the machine's platform. A field of either document replaces it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    platform: Option<HostConfig>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +53,7 @@ impl NodeFileSummary {
         let of = |role| document.clone().for_member(Some(role));
         let written = |role| of(role).machine_section(text, name);
         let summary = |role| -> Result<_, ConfigError> {
-            let mut host = platform.clone().with(of(role).effective(name)?.host);
+            let mut host = of(role).effective(name)?.host;
             // The URL of a proxy may have a password.
             host.env.iter_mut().flat_map(|env| env.values_mut()).for_each(String::clear);
             let only = removed_values("machine", &written(role), &written(other(role)));
@@ -60,6 +63,7 @@ impl NodeFileSummary {
             control_plane: summary(Role::ControlPlane)?,
             worker: summary(Role::Worker)?,
             differing: differing("machine", &written(Role::ControlPlane), &written(Role::Worker)),
+            platform: Some(platform.clone()).filter(|network| *network != HostConfig::default()),
         })
     }
 
@@ -176,7 +180,8 @@ fn hosts(
     file: &NodeFileSummary,
 ) -> Result<[HostConfig; 2], String> {
     let host = |role| file.of(role).host.clone().with_cluster(&config.settings(name, role).host);
-    Ok([host(from)?, host(other(from))?])
+    let platform = file.platform.clone().unwrap_or_default();
+    Ok([host(from)?, host(other(from))?].map(|own| platform.clone().with(own)))
 }
 
 fn lost_of_host(before: &HostConfig, after: &HostConfig) -> Vec<String> {

@@ -106,11 +106,15 @@ pub(crate) fn check(wanted: &DataDisk, configured: &[DataDisk]) -> Result<Vec<St
 pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>> {
     let stored = MachineDefinition::stored()?;
     let mut all = stored.config()?.host.disks.unwrap_or_default();
-    for disk in of_cluster.into_iter().flatten() {
-        // Where lists merge, the cluster's item may be only a part of the stored disk.
-        let is_part =
-            |one: &DataDisk| stored.cluster.list_rule().merges() && one.device == disk.device;
-        if !all.iter().any(|one| *one == disk || is_part(one)) {
+    let merges = stored.cluster.list_rule().merges();
+    for mut disk in of_cluster.into_iter().flatten() {
+        // Where lists merge, the cluster's item may be only a part of a stored disk.
+        if let Some(known) = all.iter_mut().find(|one| merges && one.device == disk.device) {
+            let points: Vec<_> =
+                known.partitions.iter().map(muster_config::DataPartition::point).collect();
+            disk.partitions.retain(|one| !points.contains(&one.point()));
+            known.partitions.append(&mut disk.partitions);
+        } else if !all.contains(&disk) {
             all.push(disk);
         }
     }

@@ -194,9 +194,8 @@ impl MachineDefinition {
         let config =
             self.document()?.effective(&name).map_err(|error| anyhow!(error.in_file(NODE_FILE)))?;
         check_for_os(&config)?;
-        let own = PlatformFacts::read().under(config.host.clone(), is_member())?;
-        let host = own.with_cluster(&self.cluster).map_err(anyhow::Error::msg)?;
-        Ok(NodeConfig { host, ..config })
+        let own = config.host.clone().with_cluster(&self.cluster).map_err(anyhow::Error::msg)?;
+        Ok(NodeConfig { host: PlatformFacts::read().under(own, is_member())?, ..config })
     }
 
     /// Returns the paths of the settings, disks and interfaces that this machine loses with another `node.yaml`.

@@ -107,16 +107,12 @@ impl ConfigDocument {
     /// When the patches that select this name remove a required field or contradict each other.
     pub fn effective(&self, name: &NodeName) -> Result<NodeConfig, ConfigError> {
         let mut problems = Problems::default();
-        let patched = if self.member_role.is_some() {
-            self.patched_leniently(name)
-        } else {
-            self.patched(name)
-        };
+        let (patched, contradictions) = self.patched_leniently(name);
         rules::hostname(&patched, name, &mut problems);
         let checked = rules::check(&patched, &mut problems);
         let config = checked.map(|document| NodeConfig::read(document, name.clone()));
         problems.finish(config.map(|config| NodeConfig {
-            blanks: self.blanks.clone(),
+            blanks: [self.blanks.clone(), contradictions].concat(),
             devices_by_role: self.devices_by_role(name),
             role: self.member_role.unwrap_or(config.role),
             ..config
@@ -216,16 +212,16 @@ impl ConfigDocument {
         tree
     }
 
-    /// Like [`Self::patched`], but lists replace if their sum contradicts itself. A member's file may be from a time
-    /// when they did, and must keep opening.
-    fn patched_leniently(&self, name: &NodeName) -> YamlNode {
+    /// Like [`Self::patched`], with the contradictions in the sum of its lists. If there are any, the lists replace: a
+    /// member's file may be from a time when they did, and must keep opening. A new machine refuses them, like blanks.
+    fn patched_leniently(&self, name: &NodeName) -> (YamlNode, Vec<ConfigProblem>) {
         let tree = self.patched(name);
         let mut problems = Problems::default();
         list_rules::check_merged(&tree, &mut problems);
-        if problems.is_empty() || self.needs_merging {
-            tree
-        } else {
-            self.patched_by(name, ListRule::Replace)
+        match problems.finish(Some(())) {
+            Ok(()) => (tree, Vec::new()),
+            Err(error) if self.needs_merging => (tree, error.problems),
+            Err(error) => (self.patched_by(name, ListRule::Replace), error.problems),
         }
     }
 
@@ -241,7 +237,7 @@ impl ConfigDocument {
             alike.entry(self.patches.indexes_of(name)).or_default().push(name);
         }
         for names in alike.values() {
-            let patched = self.patched_leniently(names[0]);
+            let (patched, _) = self.patched_leniently(names[0]);
             rules::check(&patched, problems);
             for name in names {
                 rules::hostname(&patched, name, problems);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use muster_types::text::sanitize_within;
 
 use super::field::{Content, FieldDefinition};
+use super::fields::os::DISKS;
 use super::host_config::check_host;
 use super::lists::{self, Directive, identity, is_instruction, item_scope, lists_in};
 use super::os::HostConfig;
@@ -129,7 +130,27 @@ fn check_items(layer: &YamlNode, path: &str, schema: &ConfigSchema, problems: &m
 /// Reports what is wrong only in the sum of the layers: items that contradict each other, and lists that are too long.
 pub(super) fn check_merged(resolved: &YamlNode, problems: &mut Problems) {
     check_host(resolved, "", problems);
+    check_mountpoints(resolved, problems);
     check_lengths(resolved, "", problems);
+}
+
+/// Of two partitions with one mount point, the node would mount the first, and a later layer would have no effect.
+fn check_mountpoints(resolved: &YamlNode, problems: &mut Problems) {
+    let disks = HostConfig::read(resolved).disks.unwrap_or_default();
+    let mut devices = BTreeMap::new();
+    for disk in &disks {
+        for point in disk.partitions.iter().filter_map(|one| one.mountpoint.as_ref()) {
+            if let Some(first) = devices.insert(point, &disk.device) {
+                let message = format!(
+                    "mounts both {} and {} at {}",
+                    first.display(),
+                    disk.device.display(),
+                    point.display()
+                );
+                problems.add(resolved.line_of(DISKS.path()), DISKS.path(), message);
+            }
+        }
+    }
 }
 
 fn check_lengths(within: &YamlNode, scope: &str, problems: &mut Problems) {

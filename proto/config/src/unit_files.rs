@@ -83,10 +83,15 @@ impl ClusterConfig {
 
     /// The same for a first version, whose nodes are not known. A node that a patch names may be a worker.
     pub fn check_unit_files_alone(&self) -> Result<(), String> {
-        let named = self.patched_names().map(|name| (name.clone(), Role::Worker));
+        self.check_unit_files(&Self::default(), &self.sample_nodes(Role::Worker))
+    }
+
+    /// Returns a node for each role, and one with the role `of_named` for each name in a patch.
+    pub fn sample_nodes(&self, of_named: Role) -> Vec<(NodeName, Role)> {
+        let named = self.patched_names().map(|name| (name.clone(), of_named));
         let of_role = [("any-control-plane", Role::ControlPlane), ("any-worker", Role::Worker)];
         let of_role = of_role.map(|(name, role)| (name.parse().expect("a valid name"), role));
-        self.check_unit_files(&Self::default(), &named.chain(of_role).collect::<Vec<_>>())
+        named.chain(of_role).collect()
     }
 }
 

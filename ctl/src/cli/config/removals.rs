@@ -59,15 +59,17 @@ fn merging_nodes(reply: &ApplyConfigReply) -> BTreeSet<&String> {
 /// Returns the values that the nodes have sent in a dry run, by the names of the nodes.
 pub(super) fn node_files(reply: &ApplyConfigReply) -> BTreeMap<String, NodeFileValues> {
     let answers = reply.losses.iter().flat_map(|losses| &losses.node_files);
-    let answers: BTreeMap<_, _> = answers.map(|own| (&own.node, &own.values)).collect();
+    let answers: BTreeMap<_, _> = answers.map(|own| (&own.node, own)).collect();
     let merging = merging_nodes(reply);
     let mut found = BTreeMap::new();
     for group in &reply.changes {
         for node in &group.nodes {
             let Some(sent) = answers.get(node) else { continue };
-            let fields = concerned_fields(group, merging.contains(node));
             let mut own = NodeFileValues::default();
-            for one in *sent {
+            for one in &sent.values {
+                let is_of_platform =
+                    sent.has_platform_interfaces && one.path == "machine.network.interfaces";
+                let fields = concerned_fields(group, merging.contains(node) && !is_of_platform);
                 let Some(is_merged) = fields.get(one.path.as_str()) else { continue };
                 let values = if *is_merged { &mut own.merged } else { &mut own.replaced };
                 values.extend(one.value.parse().ok().map(|value| (one.path.clone(), value)));

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::ClusterConfig;
 use serde::Serialize;
 
 use crate::cli::config_files::{self as files, ConfigInputError};
@@ -29,9 +28,6 @@ impl Validate {
 fn check(path: &Path) -> Result<Valid, ConfigInputError> {
     let files = files::read_checked(path)?;
     files::check_first_version(&files)?;
-    if let Ok(config) = ClusterConfig::parse(&files) {
-        config.check_unit_files_alone().map_err(ConfigInputError::RefusedAdditions)?;
-    }
     Ok(Valid { files: files.into_keys().collect() })
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_config::{HostConfig, ListRule, ManifestSource, NodeSettings};
+use muster_config::{HostConfig, InterfaceConfig, ListRule, ManifestSource, NodeSettings};
 use muster_kubernetes::host::KubernetesHost;
 use muster_kubernetes::units;
 use muster_messages::operator as wire;
-use muster_os::stored::MachineDefinition;
+use muster_os::stored::{MachineDefinition, PlatformFacts};
 use muster_types::Role;
 use muster_types::kubernetes::CommandLineFlags;
 use muster_units::units::UnitName;
@@ -32,8 +32,13 @@ impl NodeCalls {
             .map_err(Status::invalid_argument)?;
         let (settings, paths) =
             (config.settings(&self.node.name, self.node.role), Arc::clone(&self.node.paths));
-        let own_host = self.own_host(config.list_rule()).await?;
-        let node_file = own_host.as_ref().map(|own| node_file_settings(own, &settings.host));
+        let mut own_host = self.own_host(config.list_rule()).await?;
+        let mut node_file = own_host.as_ref().map(|own| node_file_settings(own, &settings.host));
+        let of_platform = platform_interfaces().await?;
+        if let Some((own, file)) = own_host.as_mut().zip(node_file.as_mut()) {
+            file.has_platform_interfaces =
+                own.interfaces.take_if(|links| Some(&*links) == of_platform.as_ref()).is_some();
+        }
         let host_problems = host_problems(own_host, settings.host.clone()).await?;
         if request.only_losses {
             let problems = agreed::problem_messages(host_problems, BTreeMap::new());
@@ -144,6 +149,13 @@ impl NodeCalls {
             agreed.into_iter().chain(started).cloned().collect()
         })
     }
+}
+
+async fn platform_interfaces() -> Result<Option<Vec<InterfaceConfig>>, Status> {
+    if !muster_os::paths::is_muster_os() {
+        return Ok(None);
+    }
+    blocking(|| PlatformFacts::read().network.interfaces).await
 }
 
 /// Returns the machine's own lists with identities, and its own values of the other fields that the cluster sets.

@@ -23,7 +23,11 @@ impl Answers {
     /// Returns the values of a node's `node.yaml`; `None` if it has not listed them.
     fn node_file(&self, node: &NodeName) -> Option<BTreeMap<String, Value>> {
         let own = self.by_node.get(node.as_str())?.node_file.as_ref()?;
-        own.values.iter().map(|one| Some((one.path.clone(), one.value.parse().ok()?))).collect()
+        let merged = own
+            .values
+            .iter()
+            .filter(|one| !own.has_platform_interfaces || one.path != "machine.network.interfaces");
+        merged.map(|one| Some((one.path.clone(), one.value.parse().ok()?))).collect()
     }
 
     fn problems(&self) -> BTreeSet<String> {

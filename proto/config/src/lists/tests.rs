@@ -216,6 +216,28 @@ fn an_interface_of_the_node_file_keeps_the_fields_that_the_cluster_does_not_set(
     assert!(contradiction.contains("in another bond"), "{contradiction}");
 }
 
+/// The bug: the hidden disk came back first, and pods ran on its stale data.
+#[test]
+fn two_layers_cannot_mount_different_disks_at_one_place() {
+    let moved = "{device: /dev/new, partitions: [{mountpoint: /var/mnt/all}]}";
+    let config = |list: &str| {
+        ClusterConfig::parse(&files(&[&patch(&format!("{{disks: [{list}]}}"))])).unwrap()
+    };
+    let merged = |list: &str| {
+        node_file(ListRule::Merge)
+            .with_cluster(&config(list).settings(&worker(), Role::Worker).host)
+    };
+    assert!(merged(moved).unwrap_err().contains("both /dev/all and /dev/new"));
+    merged(&format!("{moved}, {{device: /dev/all, $patch: delete}}")).unwrap();
+
+    let shared = format!("\nmachine:\n  disks: [{}]\n", disk("all"));
+    let own = format!("  - {{match: {{name: w}}, patch: {{machine: {{disks: [{moved}]}}}}}}\n");
+    let text = crate::tests::template_with("\nmachine:\n", &shared) + &own;
+    let read = ConfigDocument::parse_without_token(&text).unwrap().effective(&worker()).unwrap();
+    read.check_blanks().unwrap_err();
+    assert_eq!(read.host.disks.unwrap().len(), 1, "a member keeps its disk");
+}
+
 /// A list of files with any of four paths, and with any directive.
 fn any_list() -> impl Strategy<Value = Json> {
     let item = (0..4, 0..3, 0..5).prop_map(|(path, content, form)| match form {
