@@ -102,7 +102,7 @@ pub(super) fn awaited_nodes(inputs: &HealthInputs) -> Vec<Finding> {
                 ("is down: a rotation needs every member", "describe NODE")
             }
             _ if is_plan(rollout) => {
-                ("is down: start it, or skip it once the rollout runs", "describe NODE")
+                ("is down: start it, or skip it once the rollout runs", "rollout skip NODE")
             }
             _ => ("is down: start it, or skip it", "rollout skip NODE"),
         };
