@@ -110,8 +110,7 @@ pub fn configured(of_cluster: Option<Vec<DataDisk>>) -> Result<Vec<DataDisk>> {
     for mut disk in of_cluster.into_iter().flatten() {
         // Where lists merge, the cluster's item may be only a part of a stored disk.
         if let Some(known) = all.iter_mut().find(|one| merges && one.device == disk.device) {
-            let points: Vec<_> =
-                known.partitions.iter().map(muster_config::DataPartition::point).collect();
+            let points: Vec<_> = known.partitions.iter().map(DataPartition::point).collect();
             disk.partitions.retain(|one| !points.contains(&one.point()));
             known.partitions.append(&mut disk.partitions);
         } else if !all.contains(&disk) {
