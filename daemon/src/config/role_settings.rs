@@ -172,6 +172,15 @@ impl RoleSettings {
     }
 }
 
+/// Returns a sentence for each file that a unit would lose with the other role, although its settings still name it.
+pub(crate) fn missing_unit_files(state: &ClusterState, member: &Member) -> Vec<String> {
+    // `RoleSettings::of` reports a configuration that cannot be read.
+    let Ok(config) = agreed::of_state(state) else { return Vec::new() };
+    let to = other(member.role);
+    let before = config.settings(&member.name, member.role);
+    config.settings(&member.name, to).missing_files(&before, to)
+}
+
 /// Returns the settings that Muster OS applies in the role `from`, and those in the other role.
 fn hosts(
     config: &ClusterConfig,

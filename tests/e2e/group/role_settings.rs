@@ -50,6 +50,13 @@ fn no_role_changes_without_consent_to_the_settings_that_the_node_loses() {
         add_to_node_file(&cluster, patch(&worker, &json!({"fleetLock": {"port": 3333}})))?;
         cluster.start_all()?;
         cluster.until_complete()?;
+        let path = cluster.operator.dir().join("credentials.yaml");
+        let flags = json!({"kubelet": {"extraArgs": {"image-credential-provider-config": path}}});
+        let file = json!({"files": [{"path": path, "content": "{}"}]});
+        apply(&cluster, &[patch(&json!({"name": "worker-1"}), &flags), patch(&worker, &file)])?;
+        cluster.until_shown("node promote worker-1 --yes", "kubelet would lose")?;
+        ensure!(role_of(&cluster, "worker-1")? == "worker");
+
         let patches = [
             patch(&worker, &json!({"nodeLabels": {"disk": "data", "tier": "a"}})),
             patch(&control_plane, &json!({"nodeLabels": {"api": "here", "tier": "b"}})),

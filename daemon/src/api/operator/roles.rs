@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 use super::context::{CallContext, OperatorContext, not_begun, refusal_status};
 use super::slot::SlotGuard;
 use crate::config::agreed;
-use crate::config::role_settings::{NodeFileSummary, RoleSettings, healing_obstacle};
+use crate::config::role_settings::{self, NodeFileSummary, RoleSettings, healing_obstacle};
 
 /// Time limit for a worker's check of itself. It runs its programs to learn their versions, which takes long on a busy machine.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_mins(1);
@@ -59,6 +59,15 @@ fn settings_message(
         RoleSettings::of(state, member, file).map_err(|why| {
             Status::failed_precondition(format!("cannot read the configuration: {why}"))
         })?;
+    let missing = role_settings::missing_unit_files(state, member);
+    if !missing.is_empty() {
+        return Err(Status::failed_precondition(format!(
+            "in its other role, on {}:\n{}\nnothing was changed\n\
+             try: give the file to both roles, or the flag only to one, with `musterctl config edit`",
+            member.name,
+            muster_types::text::short_lines(missing)
+        )));
+    }
     let lines = |paths: BTreeSet<String>| paths.iter().map(|path| sanitize(path)).collect();
     Ok(wire::RoleSettings {
         gains: lines(gained),
