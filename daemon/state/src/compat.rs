@@ -260,7 +260,10 @@ fn first_release_keys_are_read_as_they_were_written() {
     use crate::first_release_keys::tests::{KEY, set};
     let mut replica = crate::tests::key_holders::cluster(7);
     replica.done(set(&[KEY]));
-    guarded("first-release-keys", &replica.state.first_release_keys);
+    // A list of texts has no fields to add.
+    let keys = &replica.state.first_release_keys;
+    let bytes = check("state/first-release-keys.hex", &encode(keys));
+    assert_eq!(&decode::<Option<Vec<_>>>(&bytes, "sample").unwrap(), keys);
 }
 
 #[test]

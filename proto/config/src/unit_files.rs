@@ -127,7 +127,9 @@ impl NodeSettings {
     pub fn missing_files(&self, before: &Self, role: Role) -> Vec<String> {
         let mut all = before.all_files();
         // A file that is gone names no other.
-        all.values_mut().for_each(|file| file.content.clear());
+        for file in all.values_mut() {
+            file.content.clear();
+        }
         all.extend(self.all_files());
         let mut sentences = Vec::new();
         for unit in units_of(role) {

@@ -1,3 +1,4 @@
+use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::kubernetes::{API_SERVER, CONTROLLER_MANAGER, KUBELET, PROXY, SCHEDULER};
 use serde_json::{Value, json};
 
@@ -173,15 +174,15 @@ fn a_file_of_two_units_changes_with_the_first() {
 #[test]
 fn unit_file_references() {
     let seed = "path: ../b\nconfig-dir=/etc # /etc/b";
-    muster_fuzz::target("unit_file_references").seed(seed).run(|bytes| {
+    target("unit_file_references").seed(seed).run(|bytes| {
         let Ok(content) = String::from_utf8(bytes.to_vec()) else {
-            return muster_fuzz::refused("not text");
+            return refused("not text");
         };
         let file = UnitFile { content, mode: 0o644 };
         let files = [("/etc/a/a".into(), file.clone()), ("/etc/b".into(), file)].into();
         let flags = [("a-file".to_owned(), "/etc/a/a".to_owned())].into();
         let read = references(API_SERVER, &flags, &UnitDocuments::default(), &files);
         assert!(read.contains_key(Path::new("/etc/a/a")));
-        muster_fuzz::FuzzVerdict::Accepted
+        FuzzVerdict::Accepted
     });
 }
