@@ -19,7 +19,12 @@ fn every_node_trusts_the_key_of_init_until_the_configuration_has_replaced_it() {
         let public = cluster.run("release public-key")?.success()?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        ensure!(trusted(&cluster)? == json!([public.trim()]));
+        // A command gives the keys after its own call, once the cluster has its feature level.
+        eventually("the key of init", || {
+            let found = trusted(&cluster)?;
+            ensure!(found == json!([public.trim()]), "{found}, not {public}");
+            Ok(())
+        })?;
 
         // A colleague's context has neither that key nor the right to change the configuration.
         let (key, context) = (home.join("colleague.key"), home.join("colleague"));
