@@ -115,5 +115,8 @@ patches:
         assert!(parse(&format!("patches:\n{blank}")).new_blanks(&stored).is_empty());
         assert_eq!(parse(&format!("patches:\n{blank}{blank}")).new_blanks(&stored).len(), 1);
         assert_eq!(stored.new_blanks(&ClusterConfig::default()).len(), 1);
+        let emptied = parse("machine:\n  nodeLabels:\n");
+        assert!(emptied.new_blanks(&parse("machine: {nodeLabels: {a: b}}")).is_empty());
+        assert_eq!(emptied.new_blanks(&stored).len(), 1);
     }
 }

@@ -493,7 +493,9 @@ impl ClusterConfig {
         let mut known: Vec<_> = stored.blanks.iter().map(|(_, blank)| field(blank)).collect();
         let new = self.blanks.iter().filter(|(_, blank)| {
             let at = known.iter().position(|other| *other == field(blank));
-            at.map(|at| known.swap_remove(at)).is_none()
+            // A client that edits lines leaves the key of a section whose last value it has removed.
+            let is_emptied = stored.base.at(&blank.path).is_some_and(YamlNode::is_map);
+            at.map(|at| known.swap_remove(at)).is_none() && !is_emptied
         });
         new.map(|(file, blank)| format!("{file}:{blank}")).collect()
     }

@@ -226,13 +226,15 @@ impl<'a> Editor<'a> {
             let old = before.pairs().iter().find(|pair| pair.key == change.key);
             let mut node = old.map_or_default(|old| old.node.clone());
             let last = self.last_line(entry, ends(index));
+            node.merge(&change.node);
             match (&change.node.value, &entry.value) {
                 (Value::Null, _) => self.edits.push((entry.line, last, String::new())),
-                (Value::Map(_), Place::Block(below)) => {
-                    self.change(below, ends(index), &node, &change.node);
+                // A section without entries needs `{}`, because a key without a value is refused.
+                (Value::Map(_), Place::Block(below)) if !node.pairs().is_empty() => {
+                    let before = old.map_or_default(|old| old.node.clone());
+                    self.change(below, ends(index), &before, &change.node);
                 }
                 (_, place) => {
-                    node.merge(&change.node);
                     let pair = Pair { key: entry.key.clone(), line: 0, node };
                     let text = write::entry(&pair, entry.column);
                     let text = self.keep_remark(entry.line, place, &text).unwrap_or(text);

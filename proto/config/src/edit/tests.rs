@@ -45,6 +45,13 @@ fn a_patch_keeps_the_comments_and_the_form_of_the_rest() {
 }
 
 #[test]
+fn a_section_that_loses_its_last_value_is_no_blank() {
+    let text = "machine:\n  nodeLabels:\n    a: b\n# stays\n";
+    let emptied = patched(text, "machine: {nodeLabels: {a: null}}");
+    assert_eq!(emptied, "machine:\n  nodeLabels: {}\n# stays\n");
+}
+
+#[test]
 fn a_document_without_lines_to_keep_is_written_anew() {
     assert_eq!(patched("", "a: {b: 1}"), "a:\n  b: 1\n");
     assert_eq!(patched("# none yet\n", "{a: 1, b: null}"), "# none yet\na: 1\n");
