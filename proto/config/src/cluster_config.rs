@@ -336,7 +336,7 @@ impl ClusterConfig {
 impl ClusterConfig {
     /// Returns true if `cluster.releases.keys` is set, even to an empty list.
     pub fn names_release_keys(&self) -> bool {
-        RELEASE_KEYS.find(&self.base).is_some()
+        self.base.at(RELEASE_KEYS.path()).is_some()
     }
 
     /// Returns the keys that sign releases. No patch changes them.

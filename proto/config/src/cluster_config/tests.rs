@@ -69,6 +69,14 @@ patches:
     assert_eq!(of("w", Role::Worker), [("/etc/issue".into(), issue), motd].into());
 }
 
+/// The bug: every configuration named keys, so the keys of `init` ended after a second.
+#[test]
+fn only_a_configuration_with_the_field_names_release_keys() {
+    let names =
+        |text| ClusterConfig::parse(&files(&[("a.yaml", text)])).unwrap().names_release_keys();
+    assert!(!names("{}") && names("cluster: {releases: {keys: []}}"));
+}
+
 #[test]
 fn all_mistakes_of_all_files_are_told_at_once() {
     insta::assert_snapshot!(problems(&[
