@@ -52,7 +52,7 @@ impl ClusterKeys {
         let mut trust = config::release_trust(api).await?;
         let mut takes_initial = false;
         if trust.keys.is_empty() {
-            let listed = super::list_releases(api).await?;
+            let listed = super::list::list_releases(api).await?;
             takes_initial = !listed.first_keys_have_ended;
             trust.keys = listed.trusted_keys;
         }
