@@ -41,6 +41,8 @@ pub(super) struct ClusterKeys {
     trust: ReleaseTrust,
     /// They are not in the cluster's configuration yet.
     pub(super) is_pending: bool,
+    /// The cluster has them from `init`, outside of its configuration.
+    is_trusted: bool,
     /// Those of the context.
     initial: Vec<String>,
 }
@@ -56,13 +58,14 @@ impl ClusterKeys {
             takes_initial = !listed.first_keys_have_ended;
             trust.keys = listed.trusted_keys;
         }
+        let is_trusted = trust.keys == initial;
         let is_pending = takes_initial
             && !initial.is_empty()
             && !config::has_version_with_message(api, MESSAGE).await?;
         if is_pending {
             trust = ReleaseTrust { keys: initial.clone(), threshold: 1 };
         }
-        Ok(Self { trust, is_pending, initial })
+        Ok(Self { trust, is_pending, is_trusted, initial })
     }
 
     pub(super) fn verify(&self, signed: &SignedManifest) -> Result<(), TrustError> {
@@ -82,7 +85,13 @@ impl ClusterKeys {
         if self.is_pending {
             let keys = &self.trust.keys;
             let patch = serde_json::json!({ "cluster": { "releases": { "keys": keys } } });
-            config::patch_with_message(api, &patch.to_string(), MESSAGE).await?;
+            match config::patch_with_message(api, &patch.to_string(), MESSAGE).await {
+                // Only an admin may write them, and the import does not need that.
+                Err(error) if self.is_trusted && error.exit_code() == ExitCode::Refused => {
+                    return Ok(());
+                }
+                result => result?,
+            }
             print_notice(&format!(
                 "cluster.releases.keys now has the keys that `musterctl init` chose: [{}]\n\
                  if you keep the configuration in files, add them there",
