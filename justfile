@@ -4,10 +4,14 @@
 check:
     tests/check.sh
 
+# The unit tests with this text in their names
+unit *text:
+    tests/unit.sh {{ text }}
+
 # The gate, or the named suites; needs root
 test *suites:
     tests/run.sh {{ suites }}
 
 # Rewrite the generated pages, golden files and snapshots; then read `git diff`
 bless:
-    MUSTER_BLESS=1 INSTA_UPDATE=always cargo nextest run --locked --workspace
+    MUSTER_BLESS=1 INSTA_UPDATE=always deploy/cargo.sh nextest run

@@ -127,7 +127,7 @@ prepare_emulation() (
     need_rust_target
     options=(--target "$target") directory=target/$target/emulation
   fi
-  env -u RUSTC_WORKSPACE_WRAPPER cargo build --locked --profile emulation --target-dir target "${options[@]}" \
+  cargo build --locked --profile emulation --target-dir target "${options[@]}" \
     -p musterd -p muster-boot -p muster-os -p muster-screen
   ln -sf "$(realpath "${MUSTER_BIN:-target/debug}")/musterctl" "$directory"
 )

@@ -7,5 +7,5 @@ root=$(dirname "$0")/..
 "$root/deploy/prerequisites.sh" curl ca-certificates
 musterctl=${MUSTER_BIN:-${CARGO_TARGET_DIR:-$root/target}/debug}/musterctl
 "$musterctl" components --help &>/dev/null ||
-  (cd "$root" && cargo build --locked --quiet -p musterd -p musterctl -p muster-boot)
+  CARGO_BUILD_WARNINGS=allow "$root/deploy/cargo.sh" build --quiet --bin musterd --bin musterctl --bin muster-init
 "$musterctl" components fetch --from "$root/deploy/components.yaml" "$@" >/dev/null

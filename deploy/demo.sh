@@ -53,7 +53,7 @@ else
     { echo "demo.sh: cargo not found: install Rust with rustup" >&2; exit 1; }
   deploy/prerequisites.sh gcc libc6-dev
   say 'building (takes minutes the first time)'
-  cargo build --locked --quiet -p musterd -p musterctl -p muster-boot ${os:+-p muster-os -p muster-screen}
+  CARGO_BUILD_WARNINGS=allow deploy/cargo.sh build --quiet --bin musterd --bin musterctl --bin muster-init
   bin=$PWD/target/debug
 fi
 muster=$bin/musterctl

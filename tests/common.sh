@@ -2,6 +2,9 @@
 # Shared by tests/*.sh; sourced, from the root of the workspace.
 
 export RUSTDOCFLAGS='-D warnings'
+# The shared build, in which a warning of rustc or clippy is an error.
+# shellcheck disable=SC2034 # for check.sh and run.sh
+strict_cargo=(env CARGO_BUILD_WARNINGS=deny deploy/cargo.sh)
 
 # The tools of `cargo install`. An installed one is used if it is not older than the second version;
 # otherwise the first is built.

@@ -16,8 +16,6 @@ cd "$(dirname "$0")/.."
 for program in g++ jq; do
   command -v $program >/dev/null || { echo "fuzz.sh: $program not found: apt-get install $program" >&2; exit 1; }
 done
-# Lints are for the usual build.
-unset RUSTC_WORKSPACE_WRAPPER
 
 # With --target these apply to the fuzzed code only, not to build scripts and macros.
 host=$(rustc -vV | sed -n 's/^host: //p')

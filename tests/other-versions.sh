@@ -7,23 +7,17 @@
 #   second     musterd and musterctl of 20faab8c, whose state opens after a stop of the whole cluster
 #
 # A release is built once, from the history of the repository. It shares the dependencies whose versions have not
-# changed since, if a build of the workspace with tests has compiled them before. With CARGO_INCREMENTAL=0 before as
-# well, `next` compiles only the crates that its feature changes.
+# changed since, if a build of the workspace with tests has compiled them before. After the build of deploy/cargo.sh,
+# `next` compiles only the crates that its feature changes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$PWD/target
 CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-export CARGO_BUILD_BUILD_DIR CARGO_INCREMENTAL=0
+export CARGO_BUILD_BUILD_DIR
 mapfile -t releases < <(grep -v '^#' tests/compat/versions.txt)
 
 # The tree may belong to another user than root.
 git() { command git -c safe.directory='*' "$@"; }
-
-# Builds musterd in the current folder as target/$1/debug/musterd. `--examples` (there are none) makes Cargo
-# choose the features of the dependencies as it does for tests.
-build_with_shared_dependencies() {
-  CARGO_TARGET_DIR=$target/$1 cargo build --locked --workspace --bin musterd --examples "${@:2}"
-}
 
 build_previous() { build_release previous; }
 
@@ -35,7 +29,8 @@ build_release() {
   sed -i '/^name = "muster/{n;s/"$/+'"$1"'"/}' Cargo.lock
   # Only its tests need the optimisation.
   sed -i '/^muster-\(formation\|gossip\) = { opt-level/d' Cargo.toml
-  build_with_shared_dependencies "$1" --bin musterctl
+  # For `--workspace` and `--examples`, see deploy/cargo.sh.
+  CARGO_TARGET_DIR=$target/$1 cargo build --locked --workspace --examples --bin musterd --bin musterctl
 }
 
 # Its dependencies have other features, so it shares none. Only the two programs are kept.
@@ -58,10 +53,9 @@ release() (
   mkdir -p "$folder/source"
   git archive "$commit" | tar -x --touch -C "$folder/source"
   cd "$folder/source"
-  # The present toolchain builds it, and lints are for the present code.
+  # The present toolchain builds it.
   rm -f rust-toolchain.toml
-  unset RUSTC_WORKSPACE_WRAPPER
-  CARGO_PROFILE_DEV_DEBUG=0 "build_$1"
+  CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 "build_$1"
   echo "$commit" >"$folder/built"
 )
 
@@ -76,7 +70,7 @@ done
 for version in "${versions[@]}"; do
   case $version in
     previous) release previous "${MUSTER_PREVIOUS:-${releases[-1]}}" ;;
-    next) build_with_shared_dependencies next --features musterd/next ;;
+    next) CARGO_TARGET_DIR=$target/next CARGO_BUILD_WARNINGS=deny deploy/cargo.sh build --bin musterd --features musterd/next ;;
     first) release first "${releases[0]}" ;;
     second) release second "${releases[1]}" ;;
   esac

@@ -23,7 +23,7 @@ build() (
   # The present toolchain builds it, without optimisation: the programs run for a minute.
   rm -rf rust-toolchain.toml .cargo
   sed -i '/^\[profile\./,$d' Cargo.toml
-  env -u RUSTC_WORKSPACE_WRAPPER CARGO_TARGET_DIR="$builds/target" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
+  CARGO_TARGET_DIR="$builds/target" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
     CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false cargo build --locked -p musterd -p musterctl --bins
   install -D -t "$programs" "$builds"/target/debug/{musterd,musterctl}
   rm -rf "$tree"

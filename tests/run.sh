@@ -2,7 +2,7 @@
 # Runs the tests. Needs a Debian machine with Rust, and root for network namespaces.
 #
 #   tests/run.sh             the gate: lints, all unit and in-process tests, a few whole clusters, both demos
-#   tests/run.sh SUITE...    these suites
+#   tests/run.sh SUITE...    these suites, or groups of suites such as `gate`
 #   tests/run.sh --all       every test, once
 #   tests/run.sh --list      the suites
 #
@@ -24,11 +24,27 @@ among() {
 }
 
 list_suites() {
-  local name mark
+  local name group mark
   for name in "${suites[@]}"; do
     mark=''
-    ! among "$name" "${gate[@]}" || mark=gate
+    for group in "${!groups[@]}"; do [[ " ${groups[$group]} " != *" $name "* ]] || mark=$group; done
     printf '%-20s%-6s%s\n' "$name" "$mark" "${about[$name]}"
+  done
+}
+
+# Adds these suites, and the members of these groups, to `chosen`.
+choose() {
+  local name members
+  for name; do
+    if among "$name" "${suites[@]}"; then
+      chosen+=("$name")
+    elif among "$name" "${!groups[@]}"; then
+      read -ra members <<<"${groups[$name]}"
+      chosen+=("${members[@]}")
+    else
+      printf '%s\n' "run.sh: '$name' is no suite" "suites: ${suites[*]}" "groups: ${!groups[*]}" 'try: tests/run.sh --help' >&2
+      exit 64
+    fi
   done
 }
 
@@ -48,21 +64,20 @@ is_needed() {
 }
 
 # Builds and lists these test binaries. With the lists nextest needs no Cargo, and so does not wait for another build.
-# Always the whole workspace: see check.sh.
 list_binaries() {
   cargo metadata --locked --format-version 1 --all-features --no-deps >target/packages.json
-  cargo nextest list --locked --workspace --list-type binaries-only --message-format json "$@" >target/tests.json
+  "${strict_cargo[@]}" nextest list --list-type binaries-only --message-format json "$@" >target/tests.json
 }
 
 nextest() {
   "${around[@]}" cargo nextest "$@" --profile ci --cargo-metadata target/packages.json --binaries-metadata target/tests.json
 }
 
-# Builds the programs, and the binaries of tests/e2e that the chosen suites name. For `--examples`, see other-versions.sh.
+# Builds the programs, and the binaries of tests/e2e that the chosen suites name.
 build() {
   local targets
   mapfile -t targets < <(filters_of "${chosen[@]}" | grep -Po 'muster-tests::\K\w+' | sort -u | sed 's/^/--test=/')
-  cargo build --locked --workspace --bins --examples "${targets[@]}"
+  "${strict_cargo[@]}" build --bins "${targets[@]}"
   ((${#targets[@]} == 0)) || list_binaries "${targets[@]}"
 }
 
@@ -168,30 +183,19 @@ finish() {
   [[ $is_complete ]] || echo 'the other suites did not run'
 }
 
-all=() summary=() failed=() around=() last_build='' is_complete=''
+all=() chosen=() summary=() failed=() around=() last_build='' is_complete=''
 declare -A builds=()
 for name in "${suites[@]}"; do among "$name" "${selections[@]}" || all+=("$name"); done
 case $#:$* in
-  0:) chosen=("${gate[@]}") ;;
+  0:) choose gate ;;
   1:--all) chosen=("${all[@]}") ;;
   1:--list) list_suites; exit ;;
   1:--help | 1:-h) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit ;;
-  *) chosen=("$@") ;;
+  *) choose "$@" ;;
 esac
-for name in "${chosen[@]}"; do
-  among "$name" "${suites[@]}" ||
-    { printf '%s\n' "run.sh: '$name' is no suite" "suites: ${suites[*]}" 'try: tests/run.sh --help' >&2; exit 64; }
-done
 
-# clippy-driver is rustc with more lints, so one pass compiles and checks. A separate `cargo clippy` would
-# check every dependency once more, and so would rustdoc, which only check.sh runs.
-export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
-# Nothing here is built twice with a small change. Compiling for that takes a tenth longer, and
-# other-versions.sh could not use the result.
-export CARGO_INCREMENTAL=0
-# A failure names its condition. Backtraces would push that out of a shortened log. Without them, line tables only
-# make the build longer.
-export RUST_BACKTRACE=0 CARGO_PROFILE_DEV_DEBUG=0
+# A failure names its condition. Backtraces would push that out of a shortened log.
+export RUST_BACKTRACE=0
 # Property tests draw the same cases each time, so that a commit passes or fails by its content.
 # soak.sh, and a test run by hand, draw others.
 export PROPTEST_RNG_SEED=2026
@@ -216,7 +220,7 @@ if is_needed versions; then
 elif is_needed last_release; then
   in_background versions tests/other-versions.sh previous
 fi
-! is_needed all_targets || in_background all-targets cargo build --locked --workspace --all-targets
+! is_needed all_targets || in_background all-targets "${strict_cargo[@]}" build --all-targets
 run_mode serial
 run_mode shared
 run_mode last

@@ -24,7 +24,7 @@ model=${MUSTER_MODEL_SECONDS:-$model} fuzz=${MUSTER_FUZZ_SECONDS:-$fuzz}
 unset MUSTER_SEEDS MUSTER_CUTS
 [[ $seeds =~ ^[0-9]+(\.\.[0-9]+)?$ && ${seeds%..*} -le ${seeds#*..} ]] ||
   { echo "soak.sh: MUSTER_SEEDS=$seeds is no range; write it like 1..300" >&2; exit 64; }
-# Always the whole workspace, as it was built; see run.sh.
+# Always the whole workspace, as it was built; see deploy/cargo.sh.
 tests=(cargo test --locked --workspace)
 
 part_model() {

@@ -14,7 +14,7 @@
 #   last     after the background builds: some of these tests have time limits of a second
 
 suites=()
-declare -A mode=() needs=() about=() filters=() commands=()
+declare -A mode=() needs=() about=() filters=() commands=() groups=()
 suite() { suites+=("$1") && mode[$1]=$2 needs[$1]=$3 about[$1]=$4; }
 tests() { suite "$@" && filters[$1]=$(printf '%s\n' "${@:5}"); }
 script() { suite "$@" && commands[$1]=$5; }
@@ -69,8 +69,8 @@ tests unit last 'lab shells all_targets' 'unit, model and in-process tests' \
   'all() - (package(=muster-tests) & kind(test)) - binary_id(=muster-structure::structure)'
 
 # What tests/run.sh runs without arguments.
-gate=(lint structure demo demo-kubernetes smoke coverage unit)
+groups[gate]='lint structure demo demo-kubernetes smoke coverage unit'
 # Parts of other suites. `--all` leaves them out.
 selections=(smoke promises)
 # The scripts in tests/ that neither a suite nor soak.sh has to run.
-not_tests=(advisories bench check common mirror other-versions python-client record-state run soak suites vm)
+not_tests=(advisories bench check common mirror other-versions python-client record-state run soak suites unit vm)

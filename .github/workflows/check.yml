@@ -24,4 +24,15 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The dependencies. Cargo compiles the workspace again, because a checkout is newer than any cache.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/bin/cargo-nextest
+            /usr/local/cargo/registry
+            target/debug/build/*
+            !target/debug/build/muster*
+          key: ${{ github.job }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml', '.cargo/config.toml') }}
       - run: tests/check.sh
+        env:
+          CARGO_INCREMENTAL: 0
