@@ -80,8 +80,8 @@ part_vm() {
   done
   dpkg-deb -Znone --build "$next" "$root/root/next.deb" >/dev/null
   { declare -p page_init page_node page_connect && cat tests/install/guest.sh; } >"$work/test"
-  # With icount the machine's time follows its work, so the host's load fails no probe. The RTC keeps it at a reboot.
-  run_vm "$root" "$work/test" -icount shift=1,sleep=on -rtc clock=vm
+  choose_processor
+  run_vm "$root" "$work/test" "${steady_clock[@]}"
 }
 
 for part; do step "$part" "part_$part"; done

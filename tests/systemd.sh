@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs a node without Kubernetes, so in the sandbox of its service, on a virtual Debian machine. Upgrades a package with the
-# driver for apt and a real reboot. The machine is emulated and has no network. Needs root and a build; soak.sh runs it.
+# driver for apt and a real reboot. The machine has no network. Needs root and a build; soak.sh runs it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${MUSTER_BIN:-target/debug}
@@ -50,4 +50,5 @@ else
   pass
 fi
 GUEST
+choose_processor
 run_vm "$root" "$work/test"

@@ -25,7 +25,7 @@ if [[ ! $run ]]; then
   as_root=()
   ((EUID == 0)) || as_root=(sudo -H)
   options=(--drivers virtio --no-kubernetes --unsigned)
-  [[ -e /dev/kvm && ! $check ]] || options+=(--emulation)
+  ctl/src/local/qemu/probe.sh || options+=(--emulation)
   if [[ $secure ]]; then
     [[ -d $images/keys ]] || show "${as_root[@]}" deploy/os/keys.sh "$images/keys"
     options+=(--secure-boot "$images/keys")
@@ -71,8 +71,6 @@ if [[ $check ]]; then
   export MUSTER_CONFIG=$home/config
   options=(--dir "$home/cluster")
   trap cleanup EXIT
-  # It is emulated on every host.
-  [[ ! -e /dev/kvm ]] || mount --bind -o nodev /dev/kvm /dev/kvm
 fi
 
 show musterctl cluster create --provider qemu --image "$images/$first/muster-os-amd64.raw" --name "$name" \

@@ -32,7 +32,7 @@ YAML
 xorriso -report_about SORRY -as mkisofs -V config-2 -J -R -o volume.iso volume 2>/dev/null
 musterctl os image --platform openstack --metadata-url http://10.99.0.1:8080 --from "$(built full raw)" -o 1.disk
 truncate -s 16G 1.disk && truncate -s 1G data.disk && mkdir 1.tpm
-memory=4096 power_on 1 -icount shift=1,sleep=on -rtc clock=vm -cdrom volume.iso \
+memory=4096 power_on 1 "${steady_clock[@]}" -cdrom volume.iso \
   -drive 'if=none,id=data,format=raw,file=data.disk' -device virtio-blk-pci,drive=data,serial=data
 shows 1 'state +ready'
 healthy
@@ -99,7 +99,7 @@ finds_data upgraded
 say 'without that disk kubelet does not start, and etcd does; the disk is used when it appears'
 power_off 1
 forget_console 1
-memory=4096 power_on 1 -icount shift=1,sleep=on -rtc clock=vm -device virtio-scsi-pci,id=hba
+memory=4096 power_on 1 "${steady_clock[@]}" -device virtio-scsi-pci,id=hba
 eventually 900 prints kube-apiserver ctl processes -n cp-1
 eventually 600 refuses 'kubelet.*/var/mnt/data' ctl health
 [[ ! $(kubelets) ]]

@@ -1,7 +1,11 @@
 # shellcheck shell=bash
-# Emulated machines on one bridge, in a network namespace without a route out; sourced. `work` has their files.
+# Virtual machines on one bridge, in a network namespace without a route out; sourced. `work` has their files.
 # Machine N has the MAC address 52:54:00:00:00:0N, and gets 10.99.0.1N by DHCP. Machine 1 also gets the name cp-1.
 # shellcheck disable=SC2154 # variables of os.sh
+
+# shellcheck source=tests/vm.sh
+. tests/vm.sh
+choose_processor
 
 fail() { echo "FAILED: $*" >&2 && exit 1; }
 
@@ -55,7 +59,7 @@ add_card() {
 # With the directory $work/N.tpm, it has a TPM and Secure Boot, at first in setup mode. `architecture` may be arm64.
 power_on() {
   local n=$1 card=() firmware=OVMF/OVMF_CODE_4M.fd variables=OVMF/OVMF_VARS_4M.fd
-  local qemu=(qemu-system-x86_64 -machine q35 -cpu 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq')
+  local qemu=(qemu-system-x86_64 -machine q35 "${processor[@]}")
   if [[ ${architecture-} == arm64 ]]; then
     qemu=(qemu-system-aarch64 -machine virt -cpu cortex-a72) firmware=AAVMF/AAVMF_CODE.fd variables=AAVMF/AAVMF_VARS.fd
   elif [[ -d $work/$n.tpm ]]; then
