@@ -2,7 +2,7 @@
 # Runs the tests. Needs a Debian machine with Rust, and root for network namespaces.
 #
 #   tests/run.sh             the gate: lints, all unit and in-process tests, a few whole clusters, both demos
-#   tests/run.sh SUITE...    these suites, or groups of suites such as `gate`
+#   tests/run.sh SUITE...    these suites, or those of the groups `gate` and `os`
 #   tests/run.sh --all       every test, once
 #   tests/run.sh --list      the suites
 #
@@ -117,7 +117,7 @@ lint() {
 }
 
 check_coverage() {
-  local filter found file problems=()
+  local filter found file name problems=()
   while read -r filter; do
     found=$(nextest list -E "$filter")
     [[ $found ]] || problems+=("no test matches $filter")
@@ -129,6 +129,10 @@ check_coverage() {
   for file in tests/*.sh; do
     among "$(basename "$file" .sh)" "${not_tests[@]}" || [[ ${commands[*]} == *"$file"* ]] ||
       grep -q "^[^#]*$file" tests/soak.sh || problems+=("neither a suite nor tests/soak.sh runs $file")
+  done
+  for file in tests/os/*.sh; do
+    name=$(basename "$file" .sh)
+    among "$name" "${os_helpers[@]}" || among "os-$name" "${suites[@]}" || problems+=("no suite runs $file")
   done
   ((${#problems[@]} == 0)) || { printf 'tests/suites.sh: %s\n' "${problems[@]}"; return 1; }
 }

@@ -4,6 +4,7 @@
 #
 #   tests  NAME MODE 'NEEDS' 'DESCRIPTION' FILTER...     the tests that any of these nextest filters selects
 #   script NAME MODE 'NEEDS' 'DESCRIPTION' 'COMMAND'
+#   os_part NAME 'DESCRIPTION'                           the suite os-NAME of the group `os`, which is tests/os/NAME.sh
 #
 # Each need is a function prepare_NEED of common.sh or run.sh. The modes:
 #
@@ -18,6 +19,7 @@ declare -A mode=() needs=() about=() filters=() commands=() groups=()
 suite() { suites+=("$1") && mode[$1]=$2 needs[$1]=$3 about[$1]=$4; }
 tests() { suite "$@" && filters[$1]=$(printf '%s\n' "${@:5}"); }
 script() { suite "$@" && commands[$1]=$5; }
+os_part() { script "os-$1" serial binaries "$2" "tests/os.sh $1" && groups[os]+=" os-$1"; }
 
 # Prints the filter for a binary of tests/e2e, or for its tests whose names begin with a pattern.
 e2e() { echo "(binary_id(=muster-tests::$1)${2:+ & test(/^$2/)})"; }
@@ -40,7 +42,29 @@ script install serial 'binaries kubernetes' 'the packages, and the install page 
 script demo-docker serial 'binaries' 'the demo with Kubernetes in Docker' 'deploy/demo.sh --docker --check'
 script demo-os serial 'binaries' 'the demo of Muster OS in QEMU: boot, upgrade, fallback' 'deploy/demo.sh --os --check'
 script demo-secure serial 'binaries' 'the demo with Secure Boot and encryption: upgrade, cleared TPM' 'deploy/demo.sh --os --secure --check'
-script os serial 'binaries' 'Muster OS on emulated machines: cluster, upgrades, installation, protection, platforms' tests/os.sh
+os_part smoke 'one node from the programs of the shared build, in about five minutes'
+os_part no-kvm 'the probe of KVM; cluster create with a /dev/kvm that does not work'
+os_part reuse 'an image is built again only if its inputs have changed'
+os_part image 'no shell in it, its size, and two equal builds'
+os_part cluster 'three machines from one image: network changes, an upgrade under load, reset'
+os_part readme 'the default ISO on three machines with different clocks, a worker from its own medium, an upgrade'
+os_part workers 'a worker from its own medium and an adopted one get no secret; os config reaches the named node'
+os_part released 'plain and encrypted disks of the last release, with a data disk: upgrade and rollback'
+os_part access "maintenance mode: a wrong node.yaml, the machines' keys, a removed admin, the slot and the audit log"
+os_part clocks 'clocks that are hours apart or were never set, time set, and one node with a time server'
+os_part fallback 'images that are refused or do not boot, a power cut while a slot is written, rollback, a damaged slot'
+os_part install 'from a USB stick, with a power cut; the recovery of an admin from a CD'
+os_part disks 'a forgotten medium; data disks that are old, moved, missing or late; wipe disk'
+os_part space 'a full or damaged state partition: its reserve, its repairs, backups, growth, and a reset by discard'
+os_part adopt 'maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration'
+os_part kubernetes 'a config drive, no DHCP; a pod with NFS and an encrypted XFS disk; upgrades of Kubernetes and of the OS'
+os_part secure 'Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx'
+os_part secure-install 'Secure Boot and encryption from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset'
+os_part extensions 'qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback'
+os_part devices 'XFS, raw and TPM-sealed partitions; the extensions for LVM, multipath and graphics'
+os_part screen 'the monitor, iPXE, another serial port, a late network card, a root that is not found'
+os_part platforms 'NoCloud, and a metadata service; bad user data'
+os_part arm64 'on arm64: an installation from the ISO, and an upgrade'
 script docker serial 'binaries' 'local clusters in Docker: bad input, interruptions, network' tests/docker.sh
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
 tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, one node at a time, no lost write, upgrades' \
@@ -74,3 +98,5 @@ groups[gate]='lint structure demo demo-kubernetes smoke coverage unit'
 selections=(smoke promises)
 # The scripts in tests/ that neither a suite nor soak.sh has to run.
 not_tests=(advisories bench check common mirror other-versions python-client record-state run soak suites unit vm)
+# The scripts in tests/os that are no parts.
+os_helpers=(cache extension-images images lab platform-firewall platform-service protection)

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=tests/common.sh
 . tests/common.sh
 repository=$PWD
-export PATH=$repository/target/emulation:$PATH
+export PATH=$repository/target/emulation:$PATH MUSTER_EMULATION=1
 
 if [[ ${1-} != --inside ]]; then
   # shellcheck source=tests/vm.sh
@@ -16,12 +16,9 @@ if [[ ${1-} != --inside ]]; then
   . tests/os/images.sh
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
-  export MUSTER_OS_IMAGES=${MUSTER_OS_IMAGES:-$work}
   {
     deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 e2fsprogs swtpm
-    [[ ${MUSTER_BIN-} ]] || cargo build --locked -p musterctl
-    # shellcheck disable=SC2119 # its argument is optional
-    prepare_emulation
+    [[ ${MUSTER_BIN-} ]] || deploy/cargo.sh build --bin musterctl
     images_of secure-install
   } >&2
   [[ ${1-} == protection ]] || {

@@ -46,6 +46,13 @@ panicking_extension() {
   put "$1" usr/lib/udev/rules.d/90-panic.rules <<<'KERNEL=="vda", RUN+="/usr/bin/systemd-tmpfiles --create /usr/lib/panic.conf"'
 }
 
+# Runs a function of this file that makes extensions, unless its inputs are unchanged: the directory's name, the function.
+cached_extensions() {
+  local tools
+  tools=$(tools_digest)
+  cached "$1" "$(digest "$tools" tests/os/extension-images.sh)" "$2"
+}
+
 # Makes all extensions in a new directory.
 make_extensions() (
   from=$(mktemp -d) out=$1 bad=$1/overlay/usr/lib/muster-os/extensions
@@ -86,24 +93,18 @@ extension_images() {
   # The default key is made there.
   local -x XDG_CONFIG_HOME=$MUSTER_OS_IMAGES/extension-keys
   deploy/prerequisites.sh tgt
-  if [[ ! -d $made ]]; then
-    rm -rf "$made.new"
-    step 'the extensions' make_extensions "$made.new"
-    mv "$made.new" "$made"
-  fi
+  cached_extensions extensions make_extensions
   for name in qemu-guest-agent open-iscsi; do both+=(--extension "$made/$name.raw"); done
   small extended 1 --formats raw,release "${both[@]}" --extension "$made/1/lab.raw" --extension "$made/large.raw" \
     --extension "$made/faulty.raw" --extension "$made/panics.raw" --overlay "$made/overlay"
   small extended-again 2 "${both[@]}" --extension "$made/2/lab.raw"
 }
 
-# The image of the part `devices`. Its own extension makes a thin volume once, as a storage driver would.
-device_image() {
-  local made=$MUSTER_OS_IMAGES/volumes.raw from
-  local -x XDG_CONFIG_HOME=$MUSTER_OS_IMAGES/extension-keys
-  if [[ ! -e $made ]]; then
-    from=$(mktemp -d)
-    put "$from" usr/lib/systemd/system/lab-volume.service <<'UNIT'
+# Makes an extension in a new directory. It makes a thin volume once, as a storage driver would.
+make_volumes() {
+  local from
+  from=$(mktemp -d)
+  put "$from" usr/lib/systemd/system/lab-volume.service <<'UNIT'
 [Unit]
 ConditionPathExists=!/var/lib/lab-volume
 
@@ -113,9 +114,14 @@ StateDirectory=lab-volume
 ExecStart=/usr/bin/env lvm vgcreate lab /dev/disk/by-id/virtio-lvm
 ExecStart=/usr/bin/env lvm lvcreate --size 64M --thinpool pool --virtualsize 1G --name thin lab
 UNIT
-    deploy/os/extension.sh volumes --directory "$from" --file /usr/bin/env --start lab-volume.service --out "$MUSTER_OS_IMAGES" >/dev/null
-    rm -r "$from"
-  fi
+  deploy/os/extension.sh volumes --directory "$from" --file /usr/bin/env --start lab-volume.service --out "$1"
+  rm -r "$from"
+}
+
+# The image of the part `devices`.
+device_image() {
+  local -x XDG_CONFIG_HOME=$MUSTER_OS_IMAGES/extension-keys
+  cached_extensions volumes make_volumes
   small devices 1 --formats raw --extension lvm --extension multipath --extension intel-graphics --extension amd-graphics \
-    --extension "$made"
+    --extension "$MUSTER_OS_IMAGES/volumes/volumes.raw"
 }

@@ -2,15 +2,18 @@
 # shellcheck disable=SC2154 # variables of os.sh
 # The images that the parts of tests/os.sh boot; sourced, from the root of the workspace.
 
-# Builds an image unless it exists: name, number of its version, further options of build.sh. `programs` may name
-# their directory.
-image() {
-  local to=$MUSTER_OS_IMAGES/$1
-  [[ ! -d $to ]] || return 0
-  MUSTER_BIN=${programs:-target/emulation} step "the image $1" deploy/os/build.sh --out "$to.new" --version "$("$MUSTER_BIN/musterd" -V | cut -d ' ' -f 2)+os.$2" \
-    --emulation --unsigned --formats release "${@:3}" >/dev/null
-  mv "$to.new" "$to"
+# shellcheck source=tests/os/cache.sh
+. tests/os/cache.sh
+
+# Builds an image: name, number of its version, further options of build.sh. `programs` names their directory.
+build_image() {
+  local inputs version
+  inputs=$(image_digest "$programs")
+  version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+  MUSTER_BIN=$programs cached "$1" "$inputs" deploy/os/build.sh --version "$version+os.$2" "${@:3}" --out
 }
+
+image() { build_image "$1" "$2" --emulation --unsigned --formats release "${@:3}"; }
 
 small() { image "$@" --drivers virtio --no-kubernetes; }
 
@@ -25,31 +28,39 @@ broken() {
   rm -r "$overlay"
 }
 
+# Builds the programs of the last release into a directory.
+make_released_programs() {
+  (cd target/previous/source && CARGO_BUILD_BUILD_DIR="$repository/target" \
+    CARGO_TARGET_DIR="$repository/target/previous" cargo build --locked --profile emulation -p musterd -p muster-boot -p muster-os)
+  install -D -t "$1" target/previous/emulation/{musterd,muster-init,muster-os,muster-initrd} target/previous/debug/musterctl
+}
+
 # Builds an image with the programs and the scripts of the last release: name, further options of its build.sh.
 released() {
-  local to=$MUSTER_OS_IMAGES/$1 programs=$MUSTER_OS_IMAGES/released-programs source=$PWD/target/previous/source
-  [[ ! -d $to ]] || return 0
+  local programs=$MUSTER_OS_IMAGES/released-programs source=$PWD/target/previous/source
   tests/other-versions.sh previous
-  if [[ ! -d $programs ]]; then
-    (cd "$source" && env -u RUSTC_WORKSPACE_WRAPPER CARGO_BUILD_BUILD_DIR="$repository/target" CARGO_TARGET_DIR="$repository/target/previous" \
-      cargo build --locked --profile emulation -p musterd -p muster-boot -p muster-os)
-    install -D -t "$programs" target/previous/emulation/{musterd,muster-init,muster-os,muster-initrd} target/previous/debug/musterctl
-  fi
+  cached released-programs target/previous/built make_released_programs
   mkdir -p "$source/target" && ln -sfn "$PWD/target/os" "$source/target/os"
-  MUSTER_BIN=$programs step "the image $1" "$source/deploy/os/build.sh" --out "$to.new" \
+  MUSTER_BIN=$programs cached "$1" "$programs" "$source/deploy/os/build.sh" \
     --version "$("$programs/musterd" -V | sed 's/.* //; s/+.*//')+os.1" \
-    --emulation --unsigned --formats iso --drivers virtio --no-kubernetes "${@:2}" >/dev/null
-  mv "$to.new" "$to"
+    --emulation --unsigned --formats iso --drivers virtio --no-kubernetes "${@:2}" --out
 }
 
 # shellcheck source=tests/os/extension-images.sh
 . tests/os/extension-images.sh
 
 images_of() {
-  local overlay name signed
+  local overlay name signed inputs programs=target/emulation
+  [[ $1 != reuse ]] || return 0
+  if [[ $1 == smoke || $1 == no-kvm ]]; then
+    # One node is fast enough with the programs of the shared build, so nothing is compiled.
+    programs=$MUSTER_BIN small smoke 1 --formats raw
+    return
+  fi
+  step 'programs for the images' prepare_emulation
   case $1 in
     image | kubernetes | secure | secure-install | platforms | released | space)
-      for name in owner other; do [[ -d $MUSTER_OS_IMAGES/$name ]] || deploy/os/keys.sh "$MUSTER_OS_IMAGES/$name" >/dev/null; done
+      for name in owner other; do cached $name '' deploy/os/keys.sh; done
       signed=(--secure-boot "$MUSTER_OS_IMAGES/owner")
       ;;&
     image | kubernetes)
@@ -61,8 +72,9 @@ images_of() {
       image full-second 2 "${signed[@]}" --drivers virtio --components target/kubernetes
       ;;
     secure | secure-install | platforms | released | space)
-      [[ -e $MUSTER_OS_IMAGES/open-iscsi.raw ]] || deploy/os/extension.sh open-iscsi "${signed[@]}" --out "$MUSTER_OS_IMAGES" >/dev/null
-      small signed 1 "${signed[@]}" --formats raw,iso,pxe --extension "$MUSTER_OS_IMAGES/open-iscsi.raw"
+      inputs=$(tools_digest)
+      cached open-iscsi "$inputs" deploy/os/extension.sh open-iscsi "${signed[@]}" --out
+      small signed 1 "${signed[@]}" --formats raw,iso,pxe --extension "$MUSTER_OS_IMAGES/open-iscsi/open-iscsi.raw"
       ;;&
     secure | released) small signed-second 2 "${signed[@]}" ;;&
     released)
@@ -71,9 +83,7 @@ images_of() {
       ;;&
     readme)
       # Only the programs differ from the default build: they are compiled without link-time optimisation.
-      [[ -d $MUSTER_OS_IMAGES/default ]] ||
-        MUSTER_BIN=target/emulation step 'the default image' deploy/os/build.sh --out "$MUSTER_OS_IMAGES/default" --formats iso \
-          --version "$("$MUSTER_BIN/musterd" -V | cut -d ' ' -f 2)+os.1" >/dev/null
+      build_image default 1 --formats iso
       ;;&
     secure)
       broken no-tpm 3 initcall_blacklist=crb_acpi_driver_init '' "${signed[@]}"
@@ -89,7 +99,8 @@ images_of() {
       deploy/prerequisites.sh qemu-system-arm qemu-efi-aarch64
       step 'programs for arm64' prepare_emulation arm64
       local -x XDG_CONFIG_HOME=$MUSTER_OS_IMAGES/extension-keys
-      local programs=target/aarch64-unknown-linux-gnu/emulation
+      local architecture=arm64
+      programs=target/aarch64-unknown-linux-gnu/emulation
       small arm64 1 --architecture arm64 --formats iso
       # Its build checks the lists of drivers.
       image arm64-second 2 --architecture arm64 --no-kubernetes --extension lvm
