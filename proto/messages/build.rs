@@ -10,6 +10,7 @@ use protox::prost_reflect::{DescriptorPool, ExtensionDescriptor, MethodDescripto
 const SERVICE: &str = "muster.operator.v1.Operator";
 const ACCESS: &str = "muster.operator.v1.access";
 const SCOPE: &str = "muster.operator.v1.scope";
+const IDEMPOTENCY: &str = "muster.operator.v1.idempotency";
 const AUDIT: &str = "muster.operator.v1.audit";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -51,18 +52,24 @@ fn reencode_table(pool: &DescriptorPool) -> Result<String> {
     Ok(table)
 }
 
-/// Returns the arguments of the macro `calls!`: for each call its name, path, roles and scope, and whether
-/// its reply is a stream.
+/// Returns the arguments of the macro `calls!`: for each call its name, path, roles, scope and idempotency, and
+/// whether its reply is a stream.
 fn call_table(pool: &DescriptorPool) -> Result<String> {
     let service = pool.get_service_by_name(SERVICE).ok_or("no service")?;
     let access = pool.get_extension_by_name(ACCESS).ok_or("no option `access`")?;
     let scope = pool.get_extension_by_name(SCOPE).ok_or("no option `scope`")?;
+    let idempotency = pool.get_extension_by_name(IDEMPOTENCY).ok_or("no option `idempotency`")?;
     let mut table = String::from("calls! {\n");
     for method in service.methods() {
         let roles = roles(&method, &access)?.join(" ");
-        let scope = scope_of(&method, &scope)?;
-        let (name, is_stream) = (method.name(), method.is_server_streaming());
-        writeln!(table, "    {name} \"/{SERVICE}/{name}\": {roles}, {scope}, {is_stream};")?;
+        let scope = required_value(&method, &scope)?;
+        let idempotency = required_value(&method, &idempotency)?;
+        let name = method.name();
+        let is_stream = method.is_server_streaming();
+        writeln!(
+            table,
+            "    {name} \"/{SERVICE}/{name}\": {roles}, {scope}, {idempotency}, {is_stream};"
+        )?;
     }
     table.push_str("}\n");
     Ok(table)
@@ -95,16 +102,15 @@ fn call_actions(pool: &DescriptorPool) -> Result<String> {
     ))
 }
 
-/// Returns the scope of a call, in CamelCase.
-fn scope_of(method: &MethodDescriptor, scope: &ExtensionDescriptor) -> Result<String> {
-    let options = method.options();
-    let number = options.get_extension(scope).as_enum_number().unwrap_or_default();
-    let scopes = method.parent_pool().get_enum_by_name("muster.operator.v1.Scope");
-    let value = scopes.ok_or("no enum of scopes")?.get_value(number);
+/// Returns the variant of an enum that a call states in `option`. A call without that option does not build.
+fn required_value(method: &MethodDescriptor, option: &ExtensionDescriptor) -> Result<String> {
+    let number = method.options().get_extension(option).as_enum_number().unwrap_or_default();
+    let value = option.kind().as_enum().and_then(|values| values.get_value(number));
     let value = value.filter(|value| value.number() != 0).ok_or_else(|| {
-        format!("{}: the option `scope` must state what the call is about", method.full_name())
+        format!("{}: the option `{}` is missing", method.full_name(), option.name())
     })?;
-    Ok(camel_case(value.name().trim_start_matches("SCOPE_")))
+    // The first word is the name of the enum.
+    Ok(value.name().split('_').skip(1).map(camel_case).collect())
 }
 
 fn camel_case(word: &str) -> String {

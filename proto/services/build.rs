@@ -4,12 +4,14 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use protox::prost_reflect::ServiceDescriptor;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
+use protox::prost_reflect::{MethodDescriptor, ServiceDescriptor};
 
 const OPERATOR: &str = "muster.operator.v1.Operator";
 const FORWARDED: &str = "muster.operator.v1.forwarded";
 const NODE_HANDLER: &str = "muster.operator.v1.node_handler";
+const DRY_RUN_IF: &str = "muster.operator.v1.dry_run_if";
+const DRY_RUN_WITHOUT: &str = "muster.operator.v1.dry_run_without";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../messages/proto");
@@ -24,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let calls = Path::new(&std::env::var("OUT_DIR")?).join("operator_calls.rs");
     let macros = [
         operator_calls(&operator)?,
+        client_calls(&operator)?,
         calls_with(&operator, &[FORWARDED], "for_each_forwarded_call")?,
         calls_with(&operator, &[FORWARDED, NODE_HANDLER], "for_each_node_call")?,
     ];
@@ -75,6 +78,41 @@ fn operator_calls(service: &ServiceDescriptor) -> Result<String, std::fmt::Error
     }
     text.push_str("        }\n    };\n}\n");
     Ok(text)
+}
+
+/// Returns the macro `for_each_client_call`. Its rows are those of `for_each_operator_call` with a client's type
+/// of stream, and with a function that returns true for a dry run.
+fn client_calls(service: &ServiceDescriptor) -> Result<String, std::fmt::Error> {
+    let mut rows = String::new();
+    for method in service.methods() {
+        let name = method.name();
+        let request = format!("::muster_messages::operator::{}", method.input().name());
+        let mut reply = format!("::muster_messages::operator::{}", method.output().name());
+        if method.is_server_streaming() {
+            reply = format!("::tonic::Streaming<{reply}>");
+        }
+        let is_dry_run = if let Some(field) = text_option(&method, DRY_RUN_IF) {
+            format!("|request| request.{field}")
+        } else if let Some(field) = text_option(&method, DRY_RUN_WITHOUT) {
+            format!("|request| request.{field}.is_empty()")
+        } else {
+            "|_| false".to_owned()
+        };
+        writeln!(rows, "{name} {} {request}, {reply}, {is_dry_run};", snake_case(name))?;
+    }
+    Ok(format!(
+        "/// Passes every call to the macro `$callback`: call, method, request, reply, test for a dry run.\n\
+         #[macro_export]\n\
+         macro_rules! for_each_client_call {{\n\
+         ($callback:ident) => {{ $callback! {{\n{rows}}} }};\n\
+         }}\n"
+    ))
+}
+
+fn text_option(method: &MethodDescriptor, name: &str) -> Option<String> {
+    let options = method.options();
+    let (_, value) = options.extensions().find(|(option, _)| option.full_name() == name)?;
+    value.as_str().map(str::to_owned)
 }
 
 /// Returns the macro `macro_name`, for the calls with one of `options`. The type of a reply is that of one

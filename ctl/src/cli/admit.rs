@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, table};
 
 /// Time limit for the join. A waiting machine asks every few seconds.
@@ -53,12 +53,8 @@ impl Admit {
     ) -> Result<(), CommandFailure> {
         let mut admitted = Vec::new();
         for node in self.names {
-            let (what, message) = ("admit the machine", AdmitNodeRequest { node });
-            let AdmitNodeReply { name, id } = api
-                .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
-                    client.admit_node(request).await
-                })
-                .await?;
+            let message = AdmitNodeRequest { node };
+            let AdmitNodeReply { name, id } = api.admit_node("admit the machine", message).await?;
             admitted.push(AdmittedNode { name, id });
         }
         if !self.no_wait {

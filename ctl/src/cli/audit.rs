@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::failure::CommandFailure;
 use super::follow::{Source, read_entries};
 use super::parse;
-use crate::client::{ApiClient, CallIdempotency, GrpcClient};
+use crate::client::ApiClient;
 use crate::clock::rfc3339;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
 
@@ -62,9 +62,7 @@ impl Audit {
         // The node knows no filter, so a limit would count the other entries too.
         let is_filtered = self.since.is_some() || self.actor.is_some() || self.action.is_some();
         let message = ListAuditRequest { limit: if is_filtered { 0 } else { limit } };
-        let list = async |client: &mut GrpcClient, request| client.list_audit(request).await;
-        let reply =
-            api.call(CallIdempotency::Idempotent, "show the audit log", message, list).await?;
+        let reply = api.list_audit("show the audit log", message).await?;
         let ListAuditReply { entries, index, now_ms } = reply;
         let mut entries: Vec<_> =
             entries.into_iter().filter(|entry| self.selects(entry, now_ms)).collect();

@@ -15,7 +15,7 @@ use muster_types::text::sanitize;
 use tokio::runtime;
 use tokio::time::timeout;
 
-use crate::client::{ApiClient, CallError, CallIdempotency, GrpcClient, parse_endpoint};
+use crate::client::{ApiClient, CallError, parse_endpoint};
 use crate::context::ContextStore;
 
 /// Time limit for the cluster's answer. A person waits for it.
@@ -45,11 +45,9 @@ fn list_members() -> Vec<CompletionCandidate> {
 
 /// Ids of the tokens.
 pub(crate) fn tokens() -> ArgValueCandidates {
-    let list = async |client: &mut GrpcClient, request| client.list_tokens(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut ApiClient| {
-            api.call(CallIdempotency::Idempotent, "list the tokens", ListTokensRequest {}, list)
-                .await
+            api.list_tokens("list the tokens", ListTokensRequest {}).await
         };
         let described = ask(call).unwrap_or_default().tokens.into_iter().map(|one| {
             let state = token::State::word_of(one.state);
@@ -61,11 +59,10 @@ pub(crate) fn tokens() -> ArgValueCandidates {
 
 /// Names of the operators.
 pub(crate) fn operators() -> ArgValueCandidates {
-    let list = async |client: &mut GrpcClient, request| client.list_operators(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut ApiClient| {
             let what = "list the operators";
-            api.call(CallIdempotency::Idempotent, what, ListOperatorsRequest {}, list).await
+            api.list_operators(what, ListOperatorsRequest {}).await
         };
         let operators = ask(call).unwrap_or_default().operators.into_iter();
         operators.map(|one| candidate(&one.name, &Role::word_of(one.role))).collect()
@@ -74,11 +71,9 @@ pub(crate) fn operators() -> ArgValueCandidates {
 
 /// Names of the units on the node that answers.
 pub(crate) fn units() -> ArgValueCandidates {
-    let list = async |client: &mut GrpcClient, request| client.list_units(request).await;
     ArgValueCandidates::new(move || {
-        let call = async |api: &mut ApiClient| {
-            api.call(CallIdempotency::Idempotent, "list the units", ListUnitsRequest {}, list).await
-        };
+        let call =
+            async |api: &mut ApiClient| api.list_units("list the units", ListUnitsRequest {}).await;
         let units = ask(call).unwrap_or_default().units.into_iter();
         units.map(|one| candidate(&one.name, "")).collect()
     })
@@ -86,11 +81,10 @@ pub(crate) fn units() -> ArgValueCandidates {
 
 /// Versions of the configuration.
 pub(crate) fn versions() -> ArgValueCandidates {
-    let list = async |client: &mut GrpcClient, request| client.config_history(request).await;
     ArgValueCandidates::new(move || {
         let call = async |api: &mut ApiClient| {
             let what = "list the versions of the configuration";
-            api.call(CallIdempotency::Idempotent, what, ConfigHistoryRequest {}, list).await
+            api.config_history(what, ConfigHistoryRequest {}).await
         };
         let revisions = ask(call).unwrap_or_default().revisions.into_iter();
         revisions.map(|one| candidate(&one.version.to_string(), &one.message)).collect()

@@ -14,7 +14,7 @@ use super::failure::{CommandError as _, CommandFailure, ExitCode};
 use super::members::MemberView;
 use super::status::NodeView;
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallError, CallIdempotency, GrpcClient, NodeAnswers};
+use crate::client::{ApiClient, CallError, NodeAnswers};
 use crate::clock::{format_relative, now};
 use crate::output::{Printer, Render, or_dash, table};
 
@@ -44,7 +44,7 @@ impl Describe {
         let members = api.list_members_with_releases().await?.members;
         let member = members.into_iter().find(|member| names.contains(&member.name));
         let member = member.ok_or_else(|| api.invalid_reply("the member is not listed"))?;
-        let status = match api.node_status(what).await {
+        let status = match api.status_of_selected(what).await {
             Ok(NodeAnswers { answers, .. }) => answers.into_iter().next().map(|(_, status)| status),
             Err(error) if error.exit_code() == ExitCode::Unreachable => {
                 let unreachable = chain(&error).lines().next().unwrap_or_default().to_owned();
@@ -70,9 +70,8 @@ impl Describe {
 
 /// Fetches the latest entries of the audit log that are about a node, or by it.
 async fn fetch_changes(api: &mut ApiClient, node: &str) -> Result<Vec<AuditEntry>, CallError> {
-    let list = async |client: &mut GrpcClient, request| client.list_audit(request).await;
     let message = ListAuditRequest { limit: 0 };
-    let reply = api.call(CallIdempotency::Idempotent, "show the audit log", message, list).await?;
+    let reply = api.list_audit("show the audit log", message).await?;
     let ListAuditReply { mut entries, .. } = reply;
     entries.retain(|entry| names(&entry.subject, node) || names(&entry.actor, node));
     entries.drain(..entries.len().saturating_sub(MAX_CHANGES));

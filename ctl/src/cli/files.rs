@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::answers::show_answers;
 use super::failure::{CommandFailure, ExitCode, Incomplete};
 use super::streams::LinePrinter;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::clock::rfc3339;
 use crate::output::{Printer, Render, format_size, is_terminal, non_empty, table};
 
@@ -59,17 +59,8 @@ impl Ls {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
         let what = "list the directory";
         let request = ListFilesRequest { path: self.path };
-        let answered = api
-            .on_each_node(what, async |api| {
-                api.call(
-                    CallIdempotency::Idempotent,
-                    what,
-                    request.clone(),
-                    async |client, request| client.list_files(request).await,
-                )
-                .await
-            })
-            .await?;
+        let answered =
+            api.on_each_node(what, async |api| api.list_files(what, request.clone()).await).await?;
         let cut = answered.answers.iter().filter(|(_, reply)| reply.left_out > 0);
         let left_out: Vec<_> = cut
             .map(|(node, reply)| {
@@ -86,11 +77,7 @@ impl Read {
         let what = "read the file";
         let node = api.fix_target_node(what).await?;
         let request = ReadFileRequest { path: self.path };
-        let mut pieces = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.read_file(request).await
-            })
-            .await?;
+        let mut pieces = api.read_file(what, request).await?;
         // Only a terminal needs protection from the file's content.
         let mut printer = is_terminal().then(|| LinePrinter::new(false));
         loop {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use muster_messages::operator::{AuditEntry, WatchAuditRequest, WatchEventsRequest};
 use tokio::time::sleep;
-use tonic::{Code, Request};
+use tonic::Code;
 
 use super::failure::{CommandError as _, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CallIdempotency, GrpcClient};
+use crate::client::ApiClient;
 use crate::output::print_notice;
 
 /// Delay before the next attempt while no node can continue.
@@ -31,16 +31,15 @@ pub(super) async fn read_entries(
 ) -> Result<bool, CommandFailure> {
     let follow = source != Source::PastEvents;
     let what = if source == Source::Audit { "follow the audit log" } else { "read the events" };
-    let open = async |client: &mut GrpcClient, request: Request<u64>| match source {
-        Source::Audit => client.watch_audit(request.map(|after| WatchAuditRequest { after })).await,
-        Source::Events | Source::PastEvents => {
-            client.watch_events(request.map(|after| WatchEventsRequest { after, follow })).await
-        }
-    };
     let (mut is_interrupted, mut knows_of_gap) = (false, read == 0 && !follow);
     let mut has_gap = false;
     loop {
-        let mut replies = match api.call(CallIdempotency::Idempotent, what, read, open).await {
+        let opened = if source == Source::Audit {
+            api.watch_audit(what, WatchAuditRequest { after: read }).await
+        } else {
+            api.watch_events(what, WatchEventsRequest { after: read, follow }).await
+        };
+        let mut replies = match opened {
             Err(error)
                 if follow
                     && matches!(error.exit_code(), ExitCode::NotReady | ExitCode::Unreachable) =>

@@ -8,7 +8,7 @@ use muster_messages::operator::{Disruption, StartRolloutRequest};
 use muster_pki::encryption_key::EncryptionKey;
 
 use super::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::files;
 use crate::output::print_notice;
 
@@ -57,10 +57,7 @@ pub(super) async fn add_key(
     }
     let disruption = Some(Disruption { kind: Some(Kind::Rotate(rotation.clone())) });
     let plan = StartRolloutRequest { disruption, dry_run: true, ..Default::default() };
-    api.call(CallIdempotency::Idempotent, "start the rollout", plan, async |client, request| {
-        client.start_privileged_rollout(request).await
-    })
-    .await?;
+    api.start_privileged_rollout("start the rollout", plan).await?;
     files::create_all(&[(path.to_owned(), format!("{}\n", rotation.encryption_key).as_bytes())])?;
     print_notice(&format!(
         "Wrote the new key to {shown}. Keep it, and the old one: a snapshot of etcd needs the key of its time as \

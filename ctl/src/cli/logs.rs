@@ -10,7 +10,7 @@ use muster_types::text::counted;
 use super::failure::{CommandFailure, ExitCode, Incomplete};
 use super::streams::{LinePrinter, show_streams};
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, print_notice};
 
 /// Lines that are shown without `--tail` and `--since`.
@@ -60,17 +60,8 @@ impl Logs {
         };
         let what = "read the log";
         let mut printer = LinePrinter::new(!api.names_one_node());
-        let opened = api
-            .open_on_each_node(what, async |api| {
-                api.call(
-                    CallIdempotency::Idempotent,
-                    what,
-                    request.clone(),
-                    async |client, request| client.logs(request).await,
-                )
-                .await
-            })
-            .await?;
+        let opened =
+            api.open_on_each_node(what, async |api| api.logs(what, request.clone()).await).await?;
         let mut gaps = BTreeSet::new();
         let shown = show_streams(opened, what, out, |out, node, reply: LogsReply| {
             let LogsReply { skipped_lines, text } = reply;

@@ -19,7 +19,7 @@ use super::removed_keys::{Destroyed, KeyOptions, RemovedKeys, is_redundant};
 use super::roles::{Demote, Promote, Standby};
 use super::rollout::CanGo;
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, non_empty, print_notice, table};
 
 /// List, show, admit, promote, demote and remove members
@@ -118,11 +118,7 @@ impl Remove {
         let confirmed_loss = plan.loss.unwrap_or_default();
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
         let message = RemoveNodeRequest { node: plan.id, force, confirmed_loss };
-        let RemoveNodeReply { name, id } = api
-            .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
-                client.remove_node(request).await
-            })
-            .await?;
+        let RemoveNodeReply { name, id } = api.remove_node(what, message).await?;
         let failure_tolerance = plan.failure_tolerance;
         let has_keys = plan.role == NodeRole::ControlPlane.word();
         let offer = (has_keys && !yes && is_redundant(remaining)).then_some(name.as_str());
@@ -141,12 +137,15 @@ async fn advice_to_drain(api: &ApiClient, plan: &Plan) -> Option<String> {
     if *state != State::Alive.word() {
         return None;
     }
-    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
+    let request = KubernetesStatusRequest::default();
     let mut api = api.clone();
-    let status = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-        client.kubernetes_status(request).await
-    });
-    let node = status.await.ok()?.nodes.into_iter().find(|node| node.name == *name)?;
+    let node = api
+        .kubernetes_status("ask for the status of Kubernetes", request)
+        .await
+        .ok()?
+        .nodes
+        .into_iter()
+        .find(|node| node.name == *name)?;
     node.object?.cordon.is_none().then(|| {
         format!("The removal kills the pods of {name}. Move them first: `musterctl drain {name}`.")
     })
@@ -193,11 +192,8 @@ impl Plan {
         what: &'static str,
         message: PlanRemovalRequest,
     ) -> Result<Self, CommandFailure> {
-        let reply =
-            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
-                client.plan_removal(request).await
-            });
-        Ok(reply.await?.into())
+        let reply = api.plan_removal(what, message).await?;
+        Ok(reply.into())
     }
 
     /// Returns the reason for a question before the removal. `None` if there is nothing to lose: the

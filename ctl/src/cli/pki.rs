@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::failure::{CommandError, CommandFailure, ExitCode, Incomplete};
 use super::rollout::Start;
 use super::{key_file, parse};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::clock::{format_relative, now, rfc3339};
 use crate::output::{Printer, Render, non_empty, or_dash, table, unanswered};
 
@@ -136,14 +136,7 @@ impl PkiCommand {
             }
             return start.run(Kind::Rotate(rotation), api, out).await;
         }
-        let mut reply = api
-            .call(
-                CallIdempotency::Idempotent,
-                "show the PKI",
-                ShowPkiRequest {},
-                async |client, request| client.show_pki(request).await,
-            )
-            .await?;
+        let mut reply = api.show_pki("show the PKI", ShowPkiRequest {}).await?;
         reply.nodes = api.keep_target_nodes(reply.nodes, |node| &node.node).await?;
         let silent = reply.nodes.iter().filter(|node| !node.unreachable.is_empty());
         let silent: Vec<_> = silent.map(|node| format!("{} did not answer", node.node)).collect();

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use super::streams::show_streams;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 /// Commands that probe other machines from nodes.
@@ -155,14 +155,8 @@ async fn run(
 ) -> Result<(), CommandFailure> {
     let what = "probe the other machine";
     let (host, kind) = (request.host.clone(), request.kind());
-    let opened = api
-        .open_on_each_node(what, async |api| {
-            api.call(CallIdempotency::Idempotent, what, request.clone(), async |client, request| {
-                client.probe(request).await
-            })
-            .await
-        })
-        .await?;
+    let opened =
+        api.open_on_each_node(what, async |api| api.probe(what, request.clone()).await).await?;
     let mut is_answered: BTreeMap<String, bool> = BTreeMap::new();
     show_streams(opened, what, out, |out, node, reply: ProbeReply| {
         *is_answered.entry(node.to_owned()).or_default() |= reply.outcome() == Outcome::Answered;

@@ -10,7 +10,7 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use super::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::clock;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
 
@@ -61,12 +61,8 @@ impl Recover {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         api.set_timeout(api.timeout().max(MIN_TIMEOUT));
-        let (what, request) = ("plan a recovery", PlanRecoveryRequest {});
-        let wire::PlanRecoveryReply { nodes, plan } = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.plan_recovery(request).await
-            })
-            .await?;
+        let wire::PlanRecoveryReply { nodes, plan } =
+            api.plan_recovery("plan a recovery", PlanRecoveryRequest {}).await?;
         if plan.is_some() {
             check_lost(api, &nodes).await?;
         }
@@ -74,12 +70,8 @@ impl Recover {
             let nodes = nodes.into_iter().map(Node::from).collect();
             return Ok(out.show(&Inventory { nodes, plan: plan.map(Plan::from) })?);
         };
-        let (what, request) = ("recover the cluster", RecoverRequest { code });
-        let reply = api
-            .call(CallIdempotency::NonIdempotent, what, request, async |client, request| {
-                client.recover(request).await
-            })
-            .await?;
+        let request = RecoverRequest { code };
+        let reply = api.recover("recover the cluster", request).await?;
         Ok(out.show(&Recovered { recovered: reply.plan.unwrap_or_default().into() })?)
     }
 }
@@ -92,12 +84,8 @@ async fn check_lost(api: &ApiClient, nodes: &[wire::NodeInventory]) -> Result<()
         let mut api = api.clone();
         api.use_endpoint(address.clone());
         api.set_timeout(PROBE_TIMEOUT);
-        let (what, request) = ("reach a lost node", VersionRequest {});
-        let reply =
-            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.version(request).await
-            });
-        let answers = match reply.await {
+        let request = VersionRequest {};
+        let answers = match api.version("reach a lost node", request).await {
             // Another member may have its address by now.
             Ok(reply) => reply.node == *name,
             Err(error) => error.is_rejected_by_member(),

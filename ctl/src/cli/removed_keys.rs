@@ -10,7 +10,7 @@ use super::confirm::{confirm, has_terminal};
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use super::rollout::{MIN_REDUNDANT, Start};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 /// The keys that give access to the cluster, and the command for them. The key for Secrets needs a file of the operator.
@@ -139,11 +139,8 @@ async fn declare(
     node: String,
     api: &mut ApiClient,
 ) -> Result<DeclareDestroyedReply, CommandFailure> {
-    let (what, message) = ("record the machine as destroyed", DeclareDestroyedRequest { node });
-    let reply = api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
-        client.declare_destroyed(request).await
-    });
-    Ok(reply.await?)
+    let message = DeclareDestroyedRequest { node };
+    Ok(api.declare_destroyed("record the machine as destroyed", message).await?)
 }
 
 #[derive(Debug, Serialize)]

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::confirm::{ConfirmError, confirm, confirm_removals, list_removals};
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::clock::format_span;
 use crate::output::{Printer, Render, non_empty};
 
@@ -215,16 +215,14 @@ async fn change(
     role: NodeRole,
     attempt: Attempt,
 ) -> Result<RoleChange, CallError> {
-    let (kind, dry_run, if_config_version) = match attempt {
-        Attempt::DryRun => (CallIdempotency::Idempotent, true, 0),
-        Attempt::At(version) => (CallIdempotency::IdempotentChange, false, version),
+    let dry_run = matches!(attempt, Attempt::DryRun);
+    let if_config_version = match attempt {
+        Attempt::DryRun => 0,
+        Attempt::At(version) => version,
     };
     let message = ChangeRoleRequest { node, role: role.into(), dry_run, if_config_version };
-    let ChangeRoleReply { name, id, changed, control_planes, settings } = api
-        .call(kind, "change the role", message, async |client, request| {
-            client.change_role(request).await
-        })
-        .await?;
+    let ChangeRoleReply { name, id, changed, control_planes, settings } =
+        api.change_role("change the role", message).await?;
     let unknown = || {
         let any =
             "any setting that the node has only for its role (musterd is too old to list them)";
@@ -299,22 +297,14 @@ impl Standby {
         let mut message = SetStandbyRequest { node, is_standby, if_config_version: 0 };
         if self.dry_run || is_standby && !self.yes {
             let request = PlanStandbyRequest { change: Some(message.clone()) };
-            let (kind, what) = (CallIdempotency::Idempotent, "check the standby");
-            let reply = api
-                .call(kind, what, request, async |client, request| {
-                    client.plan_standby(request).await
-                })
-                .await?;
+            let reply = api.plan_standby("check the standby", request).await?;
             let plan = self.view(reply.outcome.unwrap_or_default());
             if self.dry_run {
                 return Ok(out.show(&plan)?);
             }
             message.if_config_version = plan.settings.ask_for_consent(self.yes, &plan.heading)?;
         }
-        let (kind, what) = (CallIdempotency::IdempotentChange, "change the standbys");
-        let reply = api
-            .call(kind, what, message, async |client, request| client.set_standby(request).await)
-            .await?;
+        let reply = api.set_standby("change the standbys", message).await?;
         Ok(out.show(&self.view(reply))?)
     }
 

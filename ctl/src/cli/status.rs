@@ -76,7 +76,7 @@ type Fetched = (MembersReply, NodeAnswers<NodeStatusReply>, StatusReply);
 
 /// Asks the nodes that `--node` selects for their status.
 async fn fetch_selected(api: &mut ApiClient) -> Result<Fetched, CallError> {
-    let answered = api.node_status("ask the node for its status").await?;
+    let answered = api.status_of_selected("ask the node for its status").await?;
     Ok((api.list_members().await?, answered, StatusReply::default()))
 }
 

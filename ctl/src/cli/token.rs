@@ -16,7 +16,7 @@ use serde::Serialize;
 use self::worker_config::WorkerConfig;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::clock::{format_relative, now, rfc3339};
 use crate::files::PendingUserFile;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
@@ -92,27 +92,13 @@ impl TokenCommand {
             Self::Create(create) => create.run(api, out).await,
             Self::List => {
                 let message = ListTokensRequest {};
-                let reply = api
-                    .call(
-                        CallIdempotency::Idempotent,
-                        "list the tokens",
-                        message,
-                        async |client, request| client.list_tokens(request).await,
-                    )
-                    .await?;
+                let reply = api.list_tokens("list the tokens", message).await?;
                 let tokens = reply.tokens.into_iter().map(TokenView::from).collect();
                 Ok(out.show(&TokensView { now: now(), tokens })?)
             }
             Self::Revoke { id } => {
                 let message = RevokeTokenRequest { id: id.to_string() };
-                let reply = api
-                    .call(
-                        CallIdempotency::IdempotentChange,
-                        "revoke the token",
-                        message,
-                        async |client, request| client.revoke_token(request).await,
-                    )
-                    .await?;
+                let reply = api.revoke_token("revoke the token", message).await?;
                 let revoked = token_of(api, reply.token)?;
                 Ok(out.show(&Revoked { revoked })?)
             }
@@ -134,13 +120,7 @@ pub(super) async fn admit_workers(
         description: "a medium of Muster OS".to_owned(),
         ..CreateTokenRequest::default()
     };
-    let call = api.call(
-        CallIdempotency::Idempotent,
-        "create the token",
-        message,
-        async |client, request| client.create_token(request).await,
-    );
-    call.await.map(drop)
+    api.create_token("create the token", message).await.map(drop)
 }
 
 impl Create {
@@ -163,14 +143,7 @@ impl Create {
             node_name: self.node_name.map_or_default(String::from),
             description: self.description,
         };
-        let reply = api
-            .call(
-                CallIdempotency::Idempotent,
-                "create the token",
-                message,
-                async |client, request| client.create_token(request).await,
-            )
-            .await?;
+        let reply = api.create_token("create the token", message).await?;
         let details = token_of(api, reply.token)?;
         let lost = |why| SecretLost { id: token.id().to_string(), why };
         match (config, file.zip(self.node_config)) {

@@ -75,7 +75,7 @@ fn before_birth(error: CallError) -> Result<Asked, CallError> {
 async fn ask(api: &mut ApiClient) -> Result<Asked, CallError> {
     let what = "ask for the version";
     if api.has_target_node() {
-        let NodeAnswers { answers, failures } = api.node_status(what).await?;
+        let NodeAnswers { answers, failures } = api.status_of_selected(what).await?;
         let total = answers.len() + failures.len();
         let server = |(node, status): (String, NodeStatusReply)| {
             let (version, build) = (status.version, non_empty(status.build));

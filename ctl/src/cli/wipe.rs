@@ -1,12 +1,12 @@
 //! `wipe disk`.
 
 use clap::{Args, Subcommand};
-use muster_messages::operator::{WipeDiskReply, WipeDiskRequest};
+use muster_messages::operator::WipeDiskRequest;
 use serde::Serialize;
 
 use super::confirm::confirm;
 use super::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 const WHAT: &str = "wipe the disk";
@@ -71,24 +71,15 @@ impl WipeCommand {
             <[String; 1]>::try_from(api.fix_selected_nodes(WHAT).await?).map_err(|_| NotOneNode)?;
         let mut api = api.about(&node)?;
         let mut request = WipeDiskRequest { disk, fingerprint: String::new() };
-        let plan = send(&mut api, CallIdempotency::Idempotent, request.clone()).await?;
+        let plan = api.wipe_disk(WHAT, request.clone()).await?;
         let mut loss = format!("this erases {} of {node}, which has {}", plan.disk, plan.content);
         if !plan.mount_points.is_empty() {
             loss = format!("{loss}; {} will start empty", plan.mount_points.join(" and "));
         }
         confirm(yes, &loss, &format!("T{}.\nErase it?", &loss[1..]))?;
         request.fingerprint = plan.fingerprint;
-        send(&mut api, CallIdempotency::NonIdempotent, request).await?;
+        api.wipe_disk(WHAT, request).await?;
         out.show(&WipedDisk { node, disk: plan.disk })?;
         Ok(())
     }
-}
-
-async fn send(
-    api: &mut ApiClient,
-    idempotency: CallIdempotency,
-    request: WipeDiskRequest,
-) -> Result<WipeDiskReply, CallError> {
-    api.call(idempotency, WHAT, request, async |client, request| client.wipe_disk(request).await)
-        .await
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
+use muster_messages::operator::Idempotency;
 use muster_pki::token::Token;
 use muster_types::wire::{NODE_METADATA, REQUEST_ID_METADATA};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -15,7 +16,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::bootstrap::FirstContact;
 use super::classify::{NextStep, classify, is_outcome_unknown};
-use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
+use super::error::{AttemptFailureKind, CallError, FailedAttempt};
 use super::node_guard::HasSelection;
 use super::search::{self, SEARCH_TIME};
 use super::selector::NodeArgument;
@@ -249,7 +250,7 @@ impl ApiClient {
     pub(crate) fn stream_failure(&self, what: &'static str, status: &Status) -> CallError {
         let (endpoint, message) = (self.endpoint().to_owned(), status.message().to_owned());
         match status.code() {
-            Code::FailedPrecondition => CallError::Failed { what, endpoint, message },
+            code @ Code::FailedPrecondition => CallError::Failed { what, code, endpoint, message },
             _ => CallError::of_stream(what, &endpoint, status),
         }
     }
@@ -278,14 +279,16 @@ impl ApiClient {
 
     /// Calls the first node that answers. `what` completes "cannot …". An answer "not now" is the
     /// result if the time is over before another one comes.
+    ///
+    /// Commands use the generated method with the call's name, unless they need their own code in each attempt.
     pub(crate) async fn call<Q: Clone, R>(
         &mut self,
-        kind: CallIdempotency,
+        kind: Idempotency,
         what: &'static str,
         message: Q,
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
-        let reply = self.call_only((kind, what), message, call).await?;
+        let reply = self.call_only(kind, what, message, call).await?;
         if self.node.is_none() && self.context.description.owes_release_keys {
             Box::pin(self.give_first_release_keys()).await;
         }
@@ -307,14 +310,15 @@ impl ApiClient {
     /// Like [`Self::call`], and makes no other call.
     pub(super) async fn call_only<Q: Clone, R>(
         &mut self,
-        (kind, what): (CallIdempotency, &'static str),
+        kind: Idempotency,
+        what: &'static str,
         message: Q,
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
         self.is_unconfirmed = false;
         self.request_id = rand::random();
-        match self.repeat((kind, what), message, call).await {
-            Err(error) if kind == CallIdempotency::IdempotentChange && self.is_unconfirmed => {
+        match self.repeat(kind, what, message, call).await {
+            Err(error) if kind == Idempotency::IdempotentChange && self.is_unconfirmed => {
                 Err(CallError::Unconfirmed(Box::new(error)))
             }
             result => result,
@@ -324,7 +328,8 @@ impl ApiClient {
     /// Tries the endpoints again while the answer is "not now".
     async fn repeat<Q: Clone, R>(
         &mut self,
-        (kind, what): (CallIdempotency, &'static str),
+        kind: Idempotency,
+        what: &'static str,
         message: Q,
         call: impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, CallError> {
@@ -370,7 +375,7 @@ impl ApiClient {
     /// Tries one endpoint after the other until one gives a final answer.
     async fn try_endpoints<Q: Clone, R>(
         &mut self,
-        kind: CallIdempotency,
+        kind: Idempotency,
         what: &'static str,
         message: &Q,
         call: &impl AsyncFn(&mut GrpcClient, Request<Q>) -> Result<Response<R>, Status>,

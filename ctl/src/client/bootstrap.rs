@@ -10,6 +10,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_messages::hello::candidate::State;
 use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole, Peer, Permit};
+use muster_messages::operator::Idempotency;
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
 use muster_pki::operator::OperatorIdentity;
@@ -23,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::endpoint::resolve;
-use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt, UnformedNode};
+use super::error::{AttemptFailureKind, CallError, FailedAttempt, UnformedNode};
 use super::permit::{self, PermitObstacle};
 use super::stagger::first_success;
 use crate::clock;
@@ -79,7 +80,7 @@ impl From<Survey> for CallError {
         }
         // Matters only for peers of another cluster, and no cluster is pinned yet.
         let given = false;
-        Self::unreachable("contact the cluster", CallIdempotency::Idempotent, attempts, given)
+        Self::unreachable("contact the cluster", Idempotency::Idempotent, attempts, given)
     }
 }
 

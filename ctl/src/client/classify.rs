@@ -3,11 +3,12 @@
 use std::error::Error;
 use std::{io, iter};
 
+use muster_messages::operator::Idempotency;
 use muster_types::error::chain;
 use muster_types::wire::{NOT_BEGUN_METADATA, SILENT_NODE_METADATA};
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 
-use super::error::{AttemptFailureKind, CallError, CallIdempotency, FailedAttempt};
+use super::error::{AttemptFailureKind, CallError, FailedAttempt};
 
 /// Returns true if the call failed before it was sent, because no connection was made or it took no
 /// more calls. For any other failure this is not certain.
@@ -44,20 +45,18 @@ pub(super) enum NextStep {
 /// Classifies a status: one that the server sent, or one that tonic made for a broken connection.
 pub(super) fn classify(
     status: &Status,
-    kind: CallIdempotency,
+    kind: Idempotency,
     what: &'static str,
     endpoint: &str,
 ) -> NextStep {
     let endpoint = endpoint.to_owned();
-    if status.metadata().contains_key(SILENT_NODE_METADATA)
-        && kind != CallIdempotency::NonIdempotent
-    {
+    if status.metadata().contains_key(SILENT_NODE_METADATA) && kind != Idempotency::NonIdempotent {
         let message = status.message().to_owned();
         return NextStep::Fail(CallError::SilentNode { what, message });
     }
     if is_cut_off(status) {
         let why = status.source().map_or_else(|| status.message().to_owned(), describe_break);
-        return if kind != CallIdempotency::NonIdempotent || was_never_sent(status) {
+        return if kind != Idempotency::NonIdempotent || was_never_sent(status) {
             let failure = if is_timeout(status) {
                 AttemptFailureKind::TimedOut
             } else {
@@ -83,7 +82,7 @@ pub(super) fn classify(
         }
         // A node that answers "not now" may have begun anyway, unless it says that it has not.
         code if is_retryable(code)
-            && kind == CallIdempotency::NonIdempotent
+            && kind == Idempotency::NonIdempotent
             && !has_not_begun(status) =>
         {
             NextStep::Fail(CallError::OutcomeUnknown { what, endpoint, why: message })
@@ -91,7 +90,7 @@ pub(super) fn classify(
         code if is_retryable(code) => {
             NextStep::RetryLater(CallError::NotReady { what, kind, endpoint, message })
         }
-        _ => NextStep::Fail(CallError::Failed { what, endpoint, message }),
+        code => NextStep::Fail(CallError::Failed { what, code, endpoint, message }),
     }
 }
 
@@ -129,7 +128,7 @@ mod tests {
     #[test]
     fn a_connection_that_ended_is_described_without_a_link() {
         let ended = io::Error::new(io::ErrorKind::UnexpectedEof, "https://docs.rs/rustls");
-        let step = classify(&broken(ended), CallIdempotency::Idempotent, "do it", "cp-1");
+        let step = classify(&broken(ended), Idempotency::Idempotent, "do it", "cp-1");
         let NextStep::TryNext(attempt) = step else { panic!("another node may answer") };
         assert_eq!(attempt.why, "closed the connection during the call");
     }
@@ -139,11 +138,11 @@ mod tests {
     fn a_node_that_does_not_answer_another_one_is_named() {
         let mut silent = Status::deadline_exceeded("worker-1 did not answer within 3s");
         silent.metadata_mut().insert(SILENT_NODE_METADATA, "true".parse().unwrap());
-        let step = classify(&silent, CallIdempotency::Idempotent, "list its units", "cp-1");
+        let step = classify(&silent, Idempotency::Idempotent, "list its units", "cp-1");
         let NextStep::Fail(error) = step else { panic!("it is the node's failure") };
         let text = error.to_string();
         assert!(text.starts_with("cannot list its units: worker-1 did not answer"), "{text}");
-        let step = classify(&silent, CallIdempotency::NonIdempotent, "stop a unit", "cp-1");
+        let step = classify(&silent, Idempotency::NonIdempotent, "stop a unit", "cp-1");
         assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
     }
 
@@ -151,7 +150,7 @@ mod tests {
     #[test]
     fn a_call_that_a_node_of_another_version_does_not_have_says_so() {
         let unknown = Status::unimplemented("");
-        let step = classify(&unknown, CallIdempotency::Idempotent, "finish the upgrade", "cp-1");
+        let step = classify(&unknown, Idempotency::Idempotent, "finish the upgrade", "cp-1");
         let NextStep::Fail(error) = step else { panic!("another node may not have it either") };
         assert!(error.to_string().contains("use the musterctl of its version"), "{error}");
     }
@@ -160,9 +159,9 @@ mod tests {
     #[test]
     fn a_call_that_was_cut_off_has_no_answer() {
         for status in [Status::deadline_exceeded("x"), Status::cancelled("Timeout expired")] {
-            let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
+            let step = classify(&status, Idempotency::NonIdempotent, "do it", "cp-1");
             assert!(matches!(step, NextStep::Fail(CallError::OutcomeUnknown { .. })));
-            let step = classify(&status, CallIdempotency::Idempotent, "do it", "cp-1");
+            let step = classify(&status, Idempotency::Idempotent, "do it", "cp-1");
             let NextStep::TryNext(attempt) = step else { panic!("another node may answer") };
             assert_eq!(attempt.failure, AttemptFailureKind::TimedOut);
         }
@@ -174,7 +173,7 @@ mod tests {
     fn a_call_that_was_never_sent_goes_to_the_next_node_and_no_other_does() {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let reset = || io::Error::from(io::ErrorKind::ConnectionReset);
-        for kind in [CallIdempotency::Idempotent, CallIdempotency::NonIdempotent] {
+        for kind in [Idempotency::Idempotent, Idempotency::NonIdempotent] {
             let unsent = broken(ConnectError(refused().into()));
             let NextStep::TryNext(attempt) = classify(&unsent, kind, "do it", "cp-1") else {
                 panic!("{kind:?}: it is not sent to another node")
@@ -186,7 +185,7 @@ mod tests {
         }
         let mut certain = Status::unavailable("no leader");
         certain.metadata_mut().insert(NOT_BEGUN_METADATA, "true".parse().unwrap());
-        let step = classify(&certain, CallIdempotency::NonIdempotent, "do it", "cp-1");
+        let step = classify(&certain, Idempotency::NonIdempotent, "do it", "cp-1");
         let NextStep::RetryLater(error) = step else { panic!("it has not begun: retry") };
         assert_eq!(
             error.to_string(),
@@ -195,7 +194,7 @@ mod tests {
         let told = Status::unavailable("etcd: Connection refused");
         for status in [broken(reset()), broken(refused()), told, Status::deadline_exceeded("late")]
         {
-            let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
+            let step = classify(&status, Idempotency::NonIdempotent, "do it", "cp-1");
             assert!(
                 matches!(&step, NextStep::Fail(CallError::OutcomeUnknown { .. })),
                 "unknown whether it was sent: {status}"

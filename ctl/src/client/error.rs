@@ -1,23 +1,12 @@
 //! Errors of calls, in words: what failed at which endpoint, possible causes, next step. Does not
 //! decide what happens next.
 
+use muster_messages::operator::Idempotency;
 use muster_types::error::chain;
 use muster_types::text::short_list;
 use tonic::{Code, Status};
 
 use crate::context::ContextError;
-
-/// Effect of repeating a call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CallIdempotency {
-    /// Same effect as one call.
-    Idempotent,
-    /// The same, for a call that changes the cluster. Its error says so if an attempt may have had its effect.
-    /// Not for a change that is harmless if nobody learns of it: a pull, an upload, a token that is not shown.
-    IdempotentChange,
-    /// Possibly harmful: never repeated once it was sent and its reply lost.
-    NonIdempotent,
-}
 
 /// A failed attempt at one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,11 +90,11 @@ pub(crate) enum CallError {
     SilentNode { what: &'static str, message: String },
     #[error("there is no cluster yet\n{}", format_waiting(nodes))]
     NoCluster { nodes: Vec<UnformedNode>, attempts: Vec<FailedAttempt> },
-    /// No node took the call. A call of kind [`CallIdempotency::NonIdempotent`] was never sent in that case.
+    /// No node took the call. A call of kind [`Idempotency::NonIdempotent`] was never sent in that case.
     #[error("cannot {what}{}: {}", not_done_note(*kind), describe_attempts(attempts, *given))]
     Unreachable {
         what: &'static str,
-        kind: CallIdempotency,
+        kind: Idempotency,
         attempts: Vec<FailedAttempt>,
         /// True if the endpoints came from the command line instead of the context.
         given: bool,
@@ -113,21 +102,21 @@ pub(crate) enum CallError {
     /// Every node that answered refused the call.
     #[error("cannot {what}: {}", describe_refusals(refusals))]
     Refused { what: &'static str, refusals: Vec<FailedAttempt> },
-    /// A call of kind [`CallIdempotency::NonIdempotent`] has not begun in that case.
+    /// A call of kind [`Idempotency::NonIdempotent`] has not begun in that case.
     #[error("cannot {what}{}: {endpoint} is not ready: {message}", not_done_note(*kind))]
-    NotReady { what: &'static str, kind: CallIdempotency, endpoint: String, message: String },
+    NotReady { what: &'static str, kind: Idempotency, endpoint: String, message: String },
     #[error(
         "{what}: outcome unknown, {endpoint} did not confirm it ({why})\n\
          it may have been done: check the state before you retry"
     )]
     OutcomeUnknown { what: &'static str, endpoint: String, why: String },
-    /// The error of a [`CallIdempotency::IdempotentChange`], of which one attempt has an unknown outcome.
+    /// The error of an [`Idempotency::IdempotentChange`], of which one attempt has an unknown outcome.
     #[error(
         "{0}\nan attempt was not confirmed, so it may have been done: check the state before you retry"
     )]
     Unconfirmed(Box<Self>),
     #[error("cannot {what}: {endpoint} says: {message}")]
-    Failed { what: &'static str, endpoint: String, message: String },
+    Failed { what: &'static str, code: Code, endpoint: String, message: String },
     #[error(
         "invalid reply from {endpoint}: {message}\n\
          try: `musterctl version` to compare the versions of musterctl and the node"
@@ -150,6 +139,14 @@ impl CallError {
         }
     }
 
+    /// Returns true if a node has given its final answer with this code.
+    pub(crate) fn has_code(&self, wanted: Code) -> bool {
+        match self {
+            Self::Unconfirmed(error) => error.has_code(wanted),
+            other => matches!(other, Self::Failed { code, .. } if *code == wanted),
+        }
+    }
+
     /// Returns the error with which the stream about a node has ended.
     pub(crate) fn of_stream(what: &'static str, node: &str, status: &Status) -> Self {
         let why = status.message().to_owned();
@@ -169,7 +166,7 @@ impl CallError {
     /// Error for a call that failed at every endpoint.
     pub(super) fn unreachable(
         what: &'static str,
-        kind: CallIdempotency,
+        kind: Idempotency,
         attempts: Vec<FailedAttempt>,
         given: bool,
     ) -> Self {
@@ -246,11 +243,8 @@ fn describe_refusals(refusals: &[FailedAttempt]) -> String {
 }
 
 /// States that nothing was done, for a call that must not run twice.
-fn not_done_note(kind: CallIdempotency) -> &'static str {
-    match kind {
-        CallIdempotency::Idempotent | CallIdempotency::IdempotentChange => "",
-        CallIdempotency::NonIdempotent => ", and nothing was done",
-    }
+fn not_done_note(kind: Idempotency) -> &'static str {
+    if kind == Idempotency::NonIdempotent { ", and nothing was done" } else { "" }
 }
 
 /// Lists the attempts, possible causes and the next step.
@@ -309,24 +303,24 @@ mod tests {
         let told = |kind, failure| {
             CallError::unreachable("do it", kind, vec![attempt(failure)], true).to_string()
         };
-        let silent = told(CallIdempotency::Idempotent, AttemptFailureKind::NoAnswer);
+        let silent = told(Idempotency::Idempotent, AttemptFailureKind::NoAnswer);
         assert!(silent.starts_with("cannot do it: no node answered: x: y\npossible causes"));
-        let silent = told(CallIdempotency::NonIdempotent, AttemptFailureKind::NoAnswer);
+        let silent = told(Idempotency::NonIdempotent, AttemptFailureKind::NoAnswer);
         assert!(silent.starts_with("cannot do it, and nothing was done: no node answered: x: y"));
-        let foreign = told(CallIdempotency::Idempotent, AttemptFailureKind::Untrusted);
+        let foreign = told(Idempotency::Idempotent, AttemptFailureKind::Untrusted);
         assert!(foreign.starts_with("cannot do it: no member of this cluster answered: x: y\n"));
         assert!(
             foreign.contains("musterctl members") && !foreign.contains("musterd is not running")
         );
         let attempts =
             vec![attempt(AttemptFailureKind::Untrusted), attempt(AttemptFailureKind::NoAnswer)];
-        let known = CallError::unreachable("do it", CallIdempotency::Idempotent, attempts, false)
-            .to_string();
+        let known =
+            CallError::unreachable("do it", Idempotency::Idempotent, attempts, false).to_string();
         assert!(known.contains("no member of this cluster answered: x: y; x: y\nposs"), "{known}");
         assert!(known.contains("name a member with `-e ADDRESS`"), "{known}");
         assert!(!known.contains("musterctl members"), "it would ask the same nodes: {known}");
         assert_eq!(
-            told(CallIdempotency::NonIdempotent, AttemptFailureKind::Rejected),
+            told(Idempotency::NonIdempotent, AttemptFailureKind::Rejected),
             "cannot do it: x refused: y"
         );
     }
@@ -344,7 +338,7 @@ mod tests {
             attempt("b", "wrong token"),
             attempt("c", "unknown key"),
         ];
-        let error = CallError::unreachable("do it", CallIdempotency::Idempotent, attempts, false);
+        let error = CallError::unreachable("do it", Idempotency::Idempotent, attempts, false);
         assert_eq!(
             error.to_string(),
             "cannot do it: a, c refused: unknown key; b refused: wrong token"

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use muster_messages::operator::{TrustFirstReleaseKeysReply, TrustFirstReleaseKeysRequest};
+use muster_messages::OperatorMethod;
+use muster_messages::operator::TrustFirstReleaseKeysRequest;
 use muster_types::error::chain;
-use tonic::{Code, Response};
+use tonic::Code;
 
-use super::{ApiClient, CallIdempotency};
+use super::ApiClient;
 use crate::output::print_notice;
 
 /// The command that runs is about something else. Without a quorum, a later one tries again.
@@ -19,19 +20,16 @@ impl ApiClient {
         let request = TrustFirstReleaseKeysRequest { keys };
         let mut api = self.clone();
         api.set_timeout(TIMEOUT);
-        let kind = (CallIdempotency::Idempotent, "give the cluster its release keys");
-        let reply = api.call_only(kind, request, async |client, request| {
-            match client.trust_first_release_keys(request).await {
-                // That cluster gets them with its first import.
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Response::new(TrustFirstReleaseKeysReply::default()))
-                }
-                reply => reply,
-            }
+        let kind = OperatorMethod::TrustFirstReleaseKeys.idempotency();
+        let what = "give the cluster its release keys";
+        let reply = api.call_only(kind, what, request, async |client, request| {
+            client.trust_first_release_keys(request).await
         });
         match reply.await {
             Ok(reply) if reply.is_early => return,
             Ok(_) => {}
+            // That cluster gets them with its first import.
+            Err(error) if error.has_code(Code::Unimplemented) => {}
             Err(error) if error.is_transient() => return,
             Err(error) => print_notice(&format!(
                 "{error}\ntry: add the output of `musterctl release public-key` to cluster.releases.keys"

@@ -5,6 +5,7 @@
 
 mod api;
 mod bootstrap;
+mod calls;
 mod classify;
 mod endpoint;
 mod error;
@@ -25,7 +26,6 @@ pub(crate) use self::bootstrap::FirstContact;
 pub(crate) use self::endpoint::parse as parse_endpoint;
 #[cfg(test)]
 pub(crate) use self::error::AttemptFailureKind;
-pub(crate) use self::error::{CallError, CallIdempotency, FailedAttempt, UnformedNode};
+pub(crate) use self::error::{CallError, FailedAttempt, UnformedNode};
 pub(crate) use self::nodes::NodeAnswers;
 pub(crate) use self::selector::NodeArgument;
-pub(crate) use self::session::GrpcClient;

@@ -7,7 +7,7 @@ use muster_messages::operator::{
 };
 
 use super::api::ApiClient;
-use super::error::{CallError, CallIdempotency};
+use super::error::CallError;
 use super::nodes::NodeAnswers;
 use super::selector::NodeArgument;
 
@@ -35,11 +35,7 @@ impl ApiClient {
         what: &'static str,
         request: MembersRequest,
     ) -> Result<MembersReply, CallError> {
-        let reply = self
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.members(request).await
-            })
-            .await?;
+        let reply = self.members(what, request).await?;
         let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
         self.learn(control_planes.map(|m| m.address.clone()).collect());
         Ok(reply)
@@ -50,10 +46,7 @@ impl ApiClient {
         &mut self,
         what: &'static str,
     ) -> Result<VersionReply, CallError> {
-        self.call(CallIdempotency::Idempotent, what, VersionRequest {}, async |client, request| {
-            client.version(request).await
-        })
-        .await
+        self.version(what, VersionRequest {}).await
     }
 
     /// Asks any node to run the health checks.
@@ -66,34 +59,22 @@ impl ApiClient {
         request: HealthRequest,
     ) -> Result<HealthReply, CallError> {
         let what = "check the health";
-        self.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-            client.health(request).await
-        })
-        .await
+        self.health(what, request).await
     }
 
     /// Asks any node for the status of all.
     pub(crate) async fn status_of_all(&mut self) -> Result<StatusReply, CallError> {
         let what = "ask the nodes for their status";
-        self.call(CallIdempotency::Idempotent, what, StatusRequest {}, async |client, request| {
-            client.status(request).await
-        })
-        .await
+        self.status(what, StatusRequest {}).await
     }
 
     /// Asks each node that `--node` selects for its status. `what` completes "cannot …".
-    pub(crate) async fn node_status(
+    pub(crate) async fn status_of_selected(
         &mut self,
         what: &'static str,
     ) -> Result<NodeAnswers<NodeStatusReply>, CallError> {
         self.on_each_node(what, async |api| {
-            api.call(
-                CallIdempotency::Idempotent,
-                what,
-                NodeStatusRequest::default(),
-                async |c, r| c.node_status(r).await,
-            )
-            .await
+            api.node_status(what, NodeStatusRequest::default()).await
         })
         .await
     }

@@ -232,6 +232,7 @@ where
 #[cfg(test)]
 mod tests {
     use futures::{StreamExt as _, stream};
+    use muster_messages::operator::Idempotency;
     use muster_messages::operator::{
         EtcdDefragRequest, NodeStatusReply, StatusReply, StatusRequest, VersionReply,
         VersionRequest,
@@ -245,7 +246,7 @@ mod tests {
     use tonic::{Code, Request, Response, Status};
 
     use super::super::classify::{NextStep, classify};
-    use super::super::error::CallIdempotency;
+
     use super::*;
 
     /// Regression: a call on a connection that an earlier call had found broken was reported as
@@ -260,7 +261,7 @@ mod tests {
         let status = client.etcd_defrag(Request::new(EtcdDefragRequest {})).await.unwrap_err();
         assert!(
             matches!(
-                classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1"),
+                classify(&status, Idempotency::NonIdempotent, "do it", "cp-1"),
                 NextStep::TryNext(_)
             ),
             "{status}"
@@ -358,7 +359,7 @@ mod tests {
                 break status;
             }
         };
-        let step = classify(&status, CallIdempotency::NonIdempotent, "do it", "cp-1");
+        let step = classify(&status, Idempotency::NonIdempotent, "do it", "cp-1");
         assert!(matches!(step, NextStep::TryNext(_)), "{status}");
     }
 

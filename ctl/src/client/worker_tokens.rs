@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
+use muster_messages::OperatorMethod;
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::CreateTokenRequest;
 use muster_pki::token::Token;
@@ -12,7 +13,7 @@ use muster_types::time::whole_millis;
 use zeroize::Zeroizing;
 
 use super::api::ApiClient;
-use super::error::{CallError, CallIdempotency};
+use super::error::CallError;
 use crate::context::WORKER_TOKENS;
 use crate::files::{self, FileError};
 use crate::output::print_notice;
@@ -80,17 +81,16 @@ impl ApiClient {
             description: "an adopted worker".to_owned(),
             ..CreateTokenRequest::default()
         };
-        let kind = (CallIdempotency::Idempotent, "create the worker's token");
-        let call = self.call_only(kind, message, async |client, request| {
-            match client.create_token(request).await {
-                // An earlier attempt, or another command of this context, has created it.
-                Err(status) if status.code() == tonic::Code::AlreadyExists => {
-                    Ok(tonic::Response::new(()))
-                }
-                other => other.map(|reply| reply.map(drop)),
-            }
+        let kind = OperatorMethod::CreateToken.idempotency();
+        let what = "create the worker's token";
+        let call = self.call_only(kind, what, message, async |client, request| {
+            client.create_token(request).await
         });
-        call.await
+        match call.await {
+            // An earlier attempt, or another command of this context, has created it.
+            Err(error) if error.has_code(tonic::Code::AlreadyExists) => Ok(()),
+            other => other.map(drop),
+        }
     }
 }
 

@@ -1,11 +1,11 @@
-//! The calls of the operator API: name, path, roles and scope, as `operator.proto` states them. Does not
-//! check an operator's role.
+//! The calls of the operator API: name, path, roles, scope and idempotency, as `operator.proto` states them.
+//! Does not check an operator's role.
 
-use super::operator::Scope;
 use super::operator::access::Role;
+use super::operator::{Idempotency, Scope};
 
 macro_rules! calls {
-    ($($name:ident $path:literal: $($role:ident)+, $scope:ident, $is_stream:literal;)+) => {
+    ($($name:ident $path:literal: $($role:ident)+, $scope:ident, $idempotency:ident, $is_stream:literal;)+) => {
         /// One call of the operator API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum OperatorMethod {
@@ -41,6 +41,13 @@ macro_rules! calls {
             pub const fn scope(self) -> Scope {
                 match self {
                     $(Self::$name => Scope::$scope,)+
+                }
+            }
+
+            /// The effect of repeating the call, unless it is a dry run.
+            pub const fn idempotency(self) -> Idempotency {
+                match self {
+                    $(Self::$name => Idempotency::$idempotency,)+
                 }
             }
 

@@ -12,7 +12,6 @@ use super::readiness::{NodeReports, Problem};
 use crate::cli::config::{give_first_settings, has_first_settings, unapplied};
 use crate::cli::failure::summary;
 use crate::cli::health::HealthView;
-use crate::client::CallIdempotency::Idempotent;
 use crate::client::{ApiClient, CallError};
 use crate::context::ContextStore;
 use crate::local::{ClusterRecord, LocalCluster, LocalClusterNode, Provider, has_kvm};
@@ -253,12 +252,9 @@ async fn check_cluster(
     let members = api.list_members().await?.members;
     let mut reports = NodeReports { members, ..NodeReports::default() };
     if record.has_kubernetes() {
-        let (what, request) =
-            ("ask for the Nodes of Kubernetes", KubernetesStatusRequest::default());
-        let reply = api.call(Idempotent, what, request, async |client, request| {
-            client.kubernetes_status(request).await
-        });
-        reports.kubernetes = reply.await?.nodes;
+        let request = KubernetesStatusRequest::default();
+        let reply = api.kubernetes_status("ask for the Nodes of Kubernetes", request).await?;
+        reports.kubernetes = reply.nodes;
     }
     let of_nodes = |reports: &NodeReports| -> Vec<_> {
         let names = record.nodes.iter().map(|node| &node.name);
@@ -273,11 +269,9 @@ async fn check_cluster(
         of_cluster = Some(Problem::new(CLUSTER, "checking its health", health.failed_checks()));
     }
     let what = "ask the nodes for their status";
-    let reply = api.call(Idempotent, what, StatusRequest {}, async |client, request| {
-        client.status(request).await
-    });
+    let reply = api.status(what, StatusRequest {}).await;
     // Only for the reasons.
-    reports.statuses = reply.await.map_or_default(|reply| reply.nodes);
+    reports.statuses = reply.map_or_default(|reply| reply.nodes);
     let problems = of_nodes(&reports);
     Ok(if problems.is_empty() { Vec::from_iter(of_cluster) } else { problems })
 }

@@ -14,7 +14,7 @@ use super::upload::send_all;
 use crate::cli::candidates;
 use crate::cli::config_files as files;
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 /// Make a file, or a directory of files, the configuration of the cluster
@@ -98,10 +98,7 @@ impl Confirm {
             },
         };
         let message = ConfirmConfigRequest { version };
-        api.call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
-            client.confirm_config(request).await
-        })
-        .await?;
+        api.confirm_config(what, message).await?;
         Ok(out.show(&Confirmed { version })?)
     }
 }

@@ -5,7 +5,7 @@ use muster_messages::hello::NodeRole;
 use muster_messages::operator::{ConfigRevision, GetConfigRequest, Member};
 use muster_types::{ConfigFiles, NodeName, Role};
 
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 
 /// Treatment of the values that may be secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,11 +67,7 @@ async fn get(
     what: &'static str,
     message: GetConfigRequest,
 ) -> Result<(ConfigRevision, bool), CallError> {
-    let reply = api
-        .call(CallIdempotency::Idempotent, what, message, async |client, request| {
-            client.get_config(request).await
-        })
-        .await?;
+    let reply = api.get_config(what, message).await?;
     let revision = reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))?;
     Ok((revision, reply.is_compared))
 }

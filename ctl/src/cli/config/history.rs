@@ -5,7 +5,7 @@ use muster_messages::operator::{ConfigHistoryRequest, ConfigRevision};
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Printer, Render, or_dash, table};
 
@@ -26,11 +26,10 @@ impl History {
 }
 
 pub(super) async fn fetch(api: &mut ApiClient) -> Result<Vec<ConfigRevision>, CallError> {
-    let (what, request) = ("list the versions of the configuration", ConfigHistoryRequest {});
-    let reply = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-        client.config_history(request).await
-    });
-    Ok(reply.await?.revisions)
+    let reply = api
+        .config_history("list the versions of the configuration", ConfigHistoryRequest {})
+        .await?;
+    Ok(reply.revisions)
 }
 
 #[derive(Debug, Serialize)]

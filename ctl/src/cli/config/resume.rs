@@ -5,7 +5,7 @@ use muster_messages::operator::ResumeGitOpsRequest;
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 /// Follow the MusterConfig object as it is now: after a restore of etcd, or to try a failed change again
@@ -21,12 +21,7 @@ impl Resume {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let (kind, what) =
-            (CallIdempotency::IdempotentChange, "resume the changes from the object");
-        api.call(kind, what, ResumeGitOpsRequest {}, async |client, request| {
-            client.resume_git_ops(request).await
-        })
-        .await?;
+        api.resume_git_ops("resume the changes from the object", ResumeGitOpsRequest {}).await?;
         Ok(out.show(&Resumed { resumed: true })?)
     }
 }

@@ -15,7 +15,7 @@ use super::removals::{self, NodeFileValues};
 use crate::cli::config_files as files;
 use crate::cli::confirm::{confirm, confirm_removals, has_terminal};
 use crate::cli::upload_file::hooks_notice;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::output::print_notices;
 
 /// Sends a new version, unless its dry run fails or it removes something without consent.
@@ -144,15 +144,8 @@ async fn send(
     files: &ConfigFiles,
     message: ApplyConfigRequest,
 ) -> Result<ApplyConfigReply, ApplyError> {
-    let (what, base) = ("apply the configuration", message.if_version);
-    let kind = if message.dry_run {
-        CallIdempotency::Idempotent
-    } else {
-        CallIdempotency::IdempotentChange
-    };
-    let reply =
-        api.call(kind, what, message, async |client, request| client.apply_config(request).await);
-    match reply.await {
+    let base = message.if_version;
+    match api.apply_config("apply the configuration", message).await {
         Err(error) if base != 0 && error.is_final_answer() => {
             Err(explain_conflict(api, error, base, files).await)
         }

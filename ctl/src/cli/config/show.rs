@@ -15,7 +15,7 @@ use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::config_files as files;
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, Render, is_terminal};
 
 /// Show the configuration, or with --node the settings of one node
@@ -62,12 +62,7 @@ impl Get {
                 api.names_one_node() || !api.has_target_node(),
             );
             let answers = api
-                .on_each_node(what, async |api| {
-                    api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
-                        client.effective_config(request).await
-                    })
-                    .await
-                })
+                .on_each_node(what, async |api| api.effective_config(what, message).await)
                 .await?;
             if version != 0 && answers.answers.iter().any(|(_, reply)| reply.version != version) {
                 return Err(api

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::watch::Watch;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Printer, Render, or_dash, print_notice, shell_word, table};
 
@@ -42,10 +42,7 @@ impl Status {
 
 pub(super) async fn fetch_status(api: &mut ApiClient) -> Result<ConfigStatusReply, CallError> {
     let what = "show the state of the configuration";
-    api.call(CallIdempotency::Idempotent, what, ConfigStatusRequest {}, async |client, request| {
-        client.config_status(request).await
-    })
-    .await
+    api.config_status(what, ConfigStatusRequest {}).await
 }
 
 /// Reason why the nodes have not converged.

@@ -14,7 +14,7 @@ use super::patch::patched;
 use super::review::review_and_apply;
 use crate::cli::failure::CommandFailure;
 use crate::cli::upload_file::{UploadError, UploadFile};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, print_notices};
 
 /// Calls for each chunk. Another node may take over, which lacks those sent so far.
@@ -83,14 +83,7 @@ async fn send(api: &mut ApiClient, upload: &UploadFile) -> Result<(), CommandFai
     for _ in 0..MAX_ATTEMPTS * bytes.len().div_ceil(CHUNK) {
         let body = bytes.chunks(CHUNK).nth(number as usize).unwrap_or_default().to_vec();
         let request = UploadManifestRequest { description: description.clone(), number, body };
-        let reply = api
-            .call(
-                CallIdempotency::Idempotent,
-                "upload the manifest",
-                request,
-                async |client, request| client.upload_manifest(request).await,
-            )
-            .await?;
+        let reply = api.upload_manifest("upload the manifest", request).await?;
         let Some(next) = reply.missing.first() else { return Ok(()) };
         number = *next;
     }

@@ -21,7 +21,6 @@ use super::model::{Focus, Unformed, Update};
 use super::polled::Intervals;
 use crate::cli::failure::{CommandError as _, ExitCode, summary};
 use crate::cli::rollout::list_rollouts;
-use crate::client::CallIdempotency::Idempotent;
 use crate::client::{ApiClient, CallError};
 
 /// Lines that a log begins with.
@@ -159,11 +158,7 @@ impl Sources {
         let mut after = 0;
         loop {
             let (mut api, request) = (self.client(), WatchEventsRequest { after, follow: true });
-            let opened = api
-                .call(Idempotent, "read the events", request, async |client, request| {
-                    client.watch_events(request).await
-                })
-                .await;
+            let opened = api.watch_events("read the events", request).await;
             if let Ok(mut replies) = opened {
                 self.send(Update::Events(Vec::new())).await;
                 while let Ok(Some(reply)) = replies.message().await {
@@ -186,11 +181,7 @@ impl Sources {
 
     async fn sample(&self, node: &str) -> Result<MachineSample, CallError> {
         let mut api = self.client().about(node)?;
-        let units = api
-            .call(Idempotent, "ask the node", ListUnitsRequest {}, async |client, request| {
-                client.list_units(request).await
-            })
-            .await?;
+        let units = api.list_units("ask the node", ListUnitsRequest {}).await?;
         let (processes, cpu, memory, disks, interfaces) = tokio::join!(
             Box::pin(describe(api.clone(), Subject::Processes)),
             Box::pin(describe(api.clone(), Subject::Cpu)),
@@ -220,9 +211,7 @@ impl Sources {
         let (what, mut api) = ("read the log", self.client().about(&source.node)?);
         let (unit, tail) = (source.unit.clone(), Some(LOG_TAIL));
         let request = LogsRequest { unit, follow: true, tail, ..LogsRequest::default() };
-        let mut replies = api
-            .call(Idempotent, what, request, async |client, request| client.logs(request).await)
-            .await?;
+        let mut replies = api.logs(what, request).await?;
         self.send(Update::Log(source.clone(), LogUpdate::Opened)).await;
         let broken = |status| CallError::of_stream(what, &source.node, &status);
         while let Some(reply) = replies.message().await.map_err(broken)? {
@@ -267,11 +256,7 @@ fn with_control_plane(given: &[String], reply: &MembersReply) -> Vec<String> {
 /// Returns an empty reply after a failure: the other subjects are still worth showing.
 async fn describe(mut api: ApiClient, subject: Subject) -> DescribeMachineReply {
     let request = DescribeMachineRequest { subject: subject.into() };
-    api.call(Idempotent, "describe the machine", request, async |client, request| {
-        client.describe_machine(request).await
-    })
-    .await
-    .unwrap_or_default()
+    api.describe_machine("describe the machine", request).await.unwrap_or_default()
 }
 
 /// Runs `read` for a part of the focus, and starts it anew when that part changes.

@@ -20,7 +20,7 @@ use super::terminal::{self, RawTerminal};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::streams::LinePrinter;
 use crate::cli::{candidates, parse};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, Render, is_terminal, print_notice};
 
 /// Completes "cannot …".
@@ -101,11 +101,7 @@ impl Container {
             stdin: stdin || tty,
             terminal: tty.then(terminal::size),
         };
-        let replies = api
-            .call(CallIdempotency::NonIdempotent, WHAT, request.clone(), async |client, request| {
-                client.run_debug_container(request).await
-            })
-            .await?;
+        let replies = api.run_debug_container(WHAT, request.clone()).await?;
         let code = relay(replies, (&node, &request), api, out).await?;
         if !out.is_table() {
             Printer::ignore_closed_pipe(out.item(&Exited { node: &node, exit_code: code }))?;
@@ -190,13 +186,7 @@ async fn pass_input(
             Some(()) = resized.recv(), if has_terminal => (Vec::new(), Some(terminal::size())),
         };
         let request = WriteDebugInputRequest { session: session.clone(), body, resize };
-        let sent = api.call(
-            CallIdempotency::NonIdempotent,
-            "send the input",
-            request,
-            async |client, request| client.write_debug_input(request).await,
-        );
-        match sent.await {
+        match api.write_debug_input("send the input", request).await {
             Ok(_) => {}
             // The container has ended, and its stream has the reason.
             Err(CallError::Failed { .. }) => break,

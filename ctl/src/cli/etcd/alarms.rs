@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// List etcd's alarms, or disarm them
@@ -30,17 +30,11 @@ impl Alarms {
         let disarms = self.disarm || self.disarm_corrupt.is_some();
         let EtcdAlarmsReply { alarms } = if disarms {
             let corrupt_member = self.disarm_corrupt.unwrap_or_default();
-            let (what, message) = ("disarm etcd's alarms", EtcdDisarmRequest { corrupt_member });
-            api.call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
-                client.etcd_disarm(request).await
-            })
-            .await?
+            let message = EtcdDisarmRequest { corrupt_member };
+            api.etcd_disarm("disarm etcd's alarms", message).await?
         } else {
-            let (what, message) = ("list etcd's alarms", EtcdAlarmsRequest::default());
-            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
-                client.etcd_alarms(request).await
-            })
-            .await?
+            let message = EtcdAlarmsRequest::default();
+            api.etcd_alarms("list etcd's alarms", message).await?
         };
         let alarms: Vec<_> = alarms.into_iter().map(AlarmView::from).collect();
         Ok(out.show(&AlarmsView { disarmed: alarms.iter().any(|a| a.disarmed), alarms })?)

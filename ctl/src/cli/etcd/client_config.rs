@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::error::EtcdError;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::clock::rfc3339;
 use crate::files::{self, FileError};
 use crate::output::{Printer, Render, shell_word};
@@ -55,11 +55,7 @@ impl ClientConfig {
             ttl_ms: u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX),
         };
         let what = "get a client certificate for etcd";
-        let reply = api
-            .call(CallIdempotency::Idempotent, what, message, async |client, request| {
-                client.etcd_client_config(request).await
-            })
-            .await?;
+        let reply = api.etcd_client_config(what, message).await?;
         if reply.endpoints.is_empty() || reply.endpoints.iter().any(|e| !is_url(e)) {
             return Err(api.invalid_reply("no usable endpoints of etcd").into());
         }

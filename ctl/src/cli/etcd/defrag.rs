@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::error::EtcdError;
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, format_size};
 
 /// Description of the failure when a call before the defragmentation fails.
@@ -35,14 +35,8 @@ impl Defrag {
         check_etcd_answers(api, &node).await?;
         api.set_timeout(timeout.unwrap_or(DEFAULT_TIMEOUT));
         let what = "defragment etcd's database";
-        let EtcdDefragReply { size_before, size_after } = api
-            .call(
-                CallIdempotency::NonIdempotent,
-                what,
-                EtcdDefragRequest {},
-                async |client, request| client.etcd_defrag(request).await,
-            )
-            .await?;
+        let EtcdDefragReply { size_before, size_after } =
+            api.etcd_defrag(what, EtcdDefragRequest {}).await?;
         Ok(out.show(&Defragmented { node, size_before, size_after })?)
     }
 }
@@ -50,14 +44,7 @@ impl Defrag {
 /// Rejects a node whose etcd does not answer. If the call were sent anyway, its failure would not
 /// show whether the defragmentation began.
 async fn check_etcd_answers(api: &mut ApiClient, node: &str) -> Result<(), CommandFailure> {
-    let EtcdStatusReply { members } = api
-        .call(
-            CallIdempotency::Idempotent,
-            NOT_STARTED,
-            EtcdStatusRequest {},
-            async |client, request| client.etcd_status(request).await,
-        )
-        .await?;
+    let EtcdStatusReply { members } = api.etcd_status(NOT_STARTED, EtcdStatusRequest {}).await?;
     match members.into_iter().find(|member| member.node == node && !member.unreachable.is_empty()) {
         Some(member) => {
             Err(EtcdError::NoAnswer { node: member.node, why: member.unreachable }.into())

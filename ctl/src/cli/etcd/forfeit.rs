@@ -5,7 +5,7 @@ use muster_messages::operator::{EtcdForfeitLeadershipReply, EtcdForfeitLeadershi
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 /// Move etcd's leadership away from one node, before it is taken down
@@ -18,13 +18,11 @@ impl ForfeitLeadership {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let (what, message) = ("move etcd's leadership", EtcdForfeitLeadershipRequest {});
+        let message = EtcdForfeitLeadershipRequest {};
+        let what = "move etcd's leadership";
         let node = api.fix_target_node(what).await?;
-        let EtcdForfeitLeadershipReply { leader, moved } = api
-            .call(CallIdempotency::IdempotentChange, what, message, async |client, request| {
-                client.etcd_forfeit_leadership(request).await
-            })
-            .await?;
+        let EtcdForfeitLeadershipReply { leader, moved } =
+            api.etcd_forfeit_leadership(what, message).await?;
         Ok(out.show(&Forfeited { node, leader, moved })?)
     }
 }

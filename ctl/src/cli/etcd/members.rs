@@ -5,7 +5,7 @@ use muster_messages::operator::{EtcdMember, EtcdMembersReply, EtcdMembersRequest
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, Render, or_dash, table};
 
 /// List etcd's members, as etcd itself reports them
@@ -25,11 +25,7 @@ impl Members {
 
 pub(super) async fn fetch(api: &mut ApiClient) -> Result<Vec<EtcdMember>, CallError> {
     let what = "list etcd's members";
-    let EtcdMembersReply { members } = api
-        .call(CallIdempotency::Idempotent, what, EtcdMembersRequest {}, async |client, request| {
-            client.etcd_members(request).await
-        })
-        .await?;
+    let EtcdMembersReply { members } = api.etcd_members(what, EtcdMembersRequest {}).await?;
     Ok(members)
 }
 

@@ -15,7 +15,6 @@ use super::restore_view::{RestorePlanView, RestoreProgressView};
 use super::restored_nodes;
 use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::CallIdempotency::{Idempotent, IdempotentChange, NonIdempotent};
 use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, ProgressDisplay, Render as _, format_size};
 
@@ -172,10 +171,7 @@ impl Restore {
             encrypted_samples: contents.encrypted_samples,
             allow_foreign: self.allow_foreign,
         };
-        api.call(Idempotent, what, request, async |client, request| {
-            client.plan_etcd_restore(request).await
-        })
-        .await
+        api.plan_etcd_restore(what, request).await
     }
 
     async fn begin(
@@ -190,27 +186,17 @@ impl Restore {
             allow_foreign: self.allow_foreign,
             last_id: plan.last_id,
         };
-        api.call(IdempotentChange, "restore etcd", request, async |client, request| {
-            client.restore_etcd(request).await
-        })
-        .await
+        api.restore_etcd("restore etcd", request).await
     }
 }
 
 async fn status(api: &mut ApiClient) -> Result<EtcdRestoreReply, CallError> {
-    let (what, request) = ("look up the last restore of etcd", wire::EtcdRestoreStatusRequest {});
-    api.call(Idempotent, what, request, async |client, request| {
-        client.etcd_restore_status(request).await
-    })
-    .await
+    api.etcd_restore_status("look up the last restore of etcd", wire::EtcdRestoreStatusRequest {})
+        .await
 }
 
 async fn abort(api: &mut ApiClient) -> Result<EtcdRestoreReply, CallError> {
-    let (what, request) = ("abort the restore", wire::AbortEtcdRestoreRequest {});
-    api.call(NonIdempotent, what, request, async |client, request| {
-        client.abort_etcd_restore(request).await
-    })
-    .await
+    api.abort_etcd_restore("abort the restore", wire::AbortEtcdRestoreRequest {}).await
 }
 
 async fn upload(
@@ -234,10 +220,7 @@ async fn upload(
         let (source, sha256) = (source.to_owned(), digest.to_vec());
         let request = wire::UploadEtcdBackupRequest { source, sha256, size, offset, body };
         let what = "upload the backup, and etcd is unchanged";
-        api.call(Idempotent, what, request, async |client, request| {
-            client.upload_etcd_backup(request).await
-        })
-        .await?;
+        api.upload_etcd_backup(what, request).await?;
     }
     display.finish();
     Ok(())

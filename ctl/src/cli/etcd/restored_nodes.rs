@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::client::ApiClient;
-use crate::client::CallIdempotency::Idempotent;
 use crate::output::ProgressDisplay;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,18 +20,13 @@ pub(super) async fn wait(
 ) -> Option<String> {
     let (mut api, start) = (api.clone(), Instant::now());
     loop {
-        let (what, request) = ("look up the Nodes", KubernetesStatusRequest::default());
-        let reply = api.call(Idempotent, what, request, async |client, request| {
-            match client.kubernetes_status(request).await {
-                // The cluster runs no Kubernetes.
-                Err(status) if status.code() == Code::FailedPrecondition => {
-                    Ok(tonic::Response::new(KubernetesStatusReply::default()))
-                }
-                reply => reply,
-            }
-        });
-        let missing =
-            reply.await.map_or_else(|error| Some(error.to_string()), |reply| missing(&reply))?;
+        let request = KubernetesStatusRequest::default();
+        let missing = match api.kubernetes_status("look up the Nodes", request).await {
+            Ok(reply) => missing(&reply)?,
+            // The cluster runs no Kubernetes.
+            Err(error) if error.has_code(Code::FailedPrecondition) => return None,
+            Err(error) => error.to_string(),
+        };
         if start.elapsed() > limit {
             return Some(missing);
         }

@@ -5,7 +5,7 @@ use muster_messages::operator::{NodeStatusReply, StatusRequest};
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::clock::rfc3339;
 use crate::output::{Printer, Render, format_size, table};
 
@@ -19,14 +19,7 @@ impl Snapshots {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let reply = api
-            .call(
-                CallIdempotency::Idempotent,
-                "list the snapshots",
-                StatusRequest {},
-                async |client, request| client.status(request).await,
-            )
-            .await?;
+        let reply = api.status("list the snapshots", StatusRequest {}).await?;
         Ok(out.show(&SnapshotsView::of(reply.nodes))?)
     }
 }

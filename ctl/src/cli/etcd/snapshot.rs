@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_backup::read_revision;
+use muster_messages::OperatorMethod;
 use muster_messages::operator::{
     EtcdAlarmsRequest, EtcdSnapshotChunk, EtcdSnapshotRequest, EtcdSnapshotSource, VersionRequest,
 };
@@ -18,7 +19,7 @@ use tonic::Streaming;
 
 use super::error::EtcdError;
 use crate::cli::failure::{CommandFailure, summary};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::files::FileError;
 use crate::files::PendingUserFile;
 use crate::output::{Printer, ProgressDisplay, Render, format_size, non_empty};
@@ -125,7 +126,7 @@ async fn open(
     target: Option<&str>,
     request: EtcdSnapshotRequest,
 ) -> Result<(String, Streaming<EtcdSnapshotChunk>), CallError> {
-    api.call(CallIdempotency::Idempotent, WHAT, request, async |client, request| {
+    api.call(OperatorMethod::EtcdSnapshot.idempotency(), WHAT, request, async |client, request| {
         let node = match target {
             Some(node) => node.to_owned(),
             None => client.version(VersionRequest {}).await?.into_inner().node,
@@ -139,11 +140,8 @@ async fn open(
 async fn problem_by_alarms(api: &ApiClient) -> Option<String> {
     let mut api = api.clone();
     api.use_endpoint(api.endpoint().to_owned());
-    let (what, request) = ("list etcd's alarms", EtcdAlarmsRequest::default());
-    let reply = api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-        client.etcd_alarms(request).await
-    });
-    match reply.await {
+    let request = EtcdAlarmsRequest::default();
+    match api.etcd_alarms("list etcd's alarms", request).await {
         Ok(reply) => reply.alarms.first().map(|alarm| format!("etcd has a {} alarm", alarm.alarm)),
         Err(error) => Some(format!("the member may lack writes: {}", summary(&error))),
     }
@@ -307,7 +305,7 @@ mod tests {
     fn an_etcd_that_is_down_is_named_instead_of_the_last_endpoint() {
         let down = || CallError::NotReady {
             what: "do it",
-            kind: CallIdempotency::Idempotent,
+            kind: muster_messages::operator::Idempotency::Idempotent,
             endpoint: "10.0.0.3".to_owned(),
             message: "refused".to_owned(),
         };

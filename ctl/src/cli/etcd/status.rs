@@ -5,7 +5,7 @@ use muster_messages::operator::{EtcdMemberStatus, EtcdStatusReply, EtcdStatusReq
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, format_size, non_empty, or_dash, table};
 
 /// Show the status of every etcd member
@@ -19,14 +19,7 @@ impl Status {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let what = "ask etcd's members for their status";
-        let EtcdStatusReply { members } = api
-            .call(
-                CallIdempotency::Idempotent,
-                what,
-                EtcdStatusRequest {},
-                async |client, request| client.etcd_status(request).await,
-            )
-            .await?;
+        let EtcdStatusReply { members } = api.etcd_status(what, EtcdStatusRequest {}).await?;
         let mut members = api.keep_target_nodes(members, |member| &member.node).await?;
         members.sort_by(|one, other| one.node.cmp(&other.node));
         let members = members.into_iter().map(MemberView::from).collect();

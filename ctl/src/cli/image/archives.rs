@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::view::short_archive;
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, format_size, table};
 
 /// List the imported archives that are kept for nodes that were off or join later
@@ -30,17 +30,10 @@ impl Archives {
     ) -> Result<(), CommandFailure> {
         let removes = self.remove.is_some();
         let ImageArchivesReply { archives } = if let Some(digest) = self.remove {
-            let (what, request) = ("remove the archive", RemoveImageArchiveRequest { digest });
-            api.call(CallIdempotency::NonIdempotent, what, request, async |client, request| {
-                client.remove_image_archive(request).await
-            })
-            .await?
+            let request = RemoveImageArchiveRequest { digest };
+            api.remove_image_archive("remove the archive", request).await?
         } else {
-            let (what, request) = ("list the archives", ListImageArchivesRequest {});
-            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.list_image_archives(request).await
-            })
-            .await?
+            api.list_image_archives("list the archives", ListImageArchivesRequest {}).await?
         };
         if removes {
             out.note("Removed the archive. The nodes keep its images.");

@@ -19,7 +19,7 @@ use super::view::ImagesView;
 use crate::cli::answers::show_answers;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode, Incomplete};
 use crate::cli::parse;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::output::{Printer, ProgressDisplay, format_size};
 
 /// Time limit for each hundred nodes to take one chunk. `musterd` serves 16 at a time, for up to 15 s.
@@ -137,17 +137,18 @@ impl Archive {
             let sent = offset + body.len() as u64;
             let request =
                 UploadImageChunkRequest { archive, size, offset, body, nodes: nodes.clone() };
-            let reply = api
-                .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                    client.upload_image_chunk(request).await
-                })
-                .await?;
+            let reply = api.upload_image_chunk(what, request).await?;
             for failure in reply.failures {
                 let (endpoint, message) = (api.endpoint().to_owned(), failure.reason);
                 let error = if failure.silent {
                     CallError::SilentNode { what, message }
                 } else {
-                    CallError::Failed { what, endpoint, message }
+                    CallError::Failed {
+                        what,
+                        code: tonic::Code::FailedPrecondition,
+                        endpoint,
+                        message,
+                    }
                 };
                 nodes.retain(|node| *node != failure.node);
                 failures.push((failure.node, error));
@@ -184,15 +185,7 @@ impl Import {
         let manifest = if is_for_cluster { archive.manifest } else { Vec::new() };
         let request = ImportImagesRequest { archive: archive.digest, manifest: manifest.clone() };
         // A node discards the archive with the first call.
-        let import = async |api: &mut ApiClient| {
-            api.call(
-                CallIdempotency::NonIdempotent,
-                what,
-                request.clone(),
-                async |client, request| client.import_images(request).await,
-            )
-            .await
-        };
+        let import = async |api: &mut ApiClient| api.import_images(what, request.clone()).await;
         let mut answered = api.call_nodes(&nodes, false, &import).await?;
         progress.finish();
         answered.failures.extend(failures);
@@ -214,11 +207,7 @@ impl Import {
         api.set_timeout(usual_timeout);
         let what = "keep the imported archive for other nodes";
         let request = AddImageArchiveRequest { manifest, images };
-        api.call(CallIdempotency::IdempotentChange, what, request, async |client, request| {
-            client.add_image_archive(request).await
-        })
-        .await
-        .inspect_err(|_| out.note(OLDER_ARCHIVES))?;
+        api.add_image_archive(what, request).await.inspect_err(|_| out.note(OLDER_ARCHIVES))?;
         out.note(
             "Nodes that lack the archive, or join later, fetch it: see `musterctl image archives`.",
         );

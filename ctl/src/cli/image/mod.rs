@@ -17,7 +17,7 @@ use self::unpack::Unpack;
 use self::view::ImagesView;
 use super::answers::show_answers;
 use super::failure::CommandFailure;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::output::{Printer, ProgressDisplay};
 
 /// Time limit for a pull. The node's own error comes before it.
@@ -72,34 +72,21 @@ impl ImageCommand {
 async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
     let what = "list the images";
     let answered = api
-        .on_each_node(what, async |api| {
-            api.call(
-                CallIdempotency::Idempotent,
-                what,
-                ListImagesRequest {},
-                async |client, request| client.list_images(request).await,
-            )
-            .await
-        })
+        .on_each_node(what, async |api| api.list_images(what, ListImagesRequest {}).await)
         .await?;
     show_answers(answered, out, ImagesView::of)
 }
 
 impl Pull {
     async fn run(self, api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let (what, request) = ("pull the image", PullImageRequest { image: self.image });
+        let request = PullImageRequest { image: self.image };
+        let what = "pull the image";
         let mut progress = ProgressDisplay::new();
         progress.update("image", "the nodes pull it");
         let answered = api
             .on_each_node(what, async |api| {
                 api.set_timeout(api.timeout().max(PULL_WAIT));
-                api.call(
-                    CallIdempotency::Idempotent,
-                    what,
-                    request.clone(),
-                    async |client, request| client.pull_image(request).await,
-                )
-                .await
+                api.pull_image(what, request.clone()).await
             })
             .await;
         progress.finish();

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::cli::answers::show_answers;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CALL_TIMEOUT, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::output::{Printer, ProgressDisplay, Render, table};
 
 /// Time limit for a node. The cluster's own error comes before it.
@@ -56,13 +56,7 @@ impl Unpack {
         let answered = api
             .on_each_node(what, async |api| {
                 api.set_timeout(api.timeout().max(UNPACK_WAIT));
-                api.call(
-                    CallIdempotency::Idempotent,
-                    what,
-                    request.clone(),
-                    async |client, request| client.unpack_images(request).await,
-                )
-                .await
+                api.unpack_images(what, request.clone()).await
             })
             .await;
         progress.finish();

@@ -28,7 +28,7 @@ use self::merge::{Entries, MergeError, has_name, without_cluster};
 use self::wait::Patience;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::clock::{now, rfc3339};
 use crate::context::ClusterContext;
 use crate::files::{self, FileError};
@@ -228,11 +228,8 @@ impl Kubeconfig {
             role: self.role.parts().1.into(),
         };
         let what = "get a client certificate for Kubernetes";
-        let reply =
-            api.call(CallIdempotency::Idempotent, what, message, async |client, request| {
-                client.kubeconfig(request).await
-            });
-        Ok((reply.await?, key))
+        let reply = api.kubeconfig(what, message).await?;
+        Ok((reply, key))
     }
 
     /// Returns the command by which kubectl gets its credential, in any directory and environment.

@@ -15,7 +15,7 @@ use super::board::{MachineStates, find_machines};
 use crate::cli::config::{give_first_settings, has_first_settings};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode, summary};
 use crate::client::search::is_for_muster_os;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency, UnformedNode};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError, UnformedNode};
 use crate::output::{ProgressDisplay, print_notice};
 
 /// Default limit: several times what a bootstrap takes on slow machines.
@@ -168,12 +168,8 @@ async fn ask_until_ready(
 ) -> Result<NodeStatusReply, CallError> {
     let mut next_round = Instant::now();
     loop {
-        let (what, request) = ("ask whether Kubernetes is ready", NodeStatusRequest::default());
-        let asked =
-            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.node_status(request).await
-            });
-        let outcome = asked.await;
+        let request = NodeStatusRequest::default();
+        let outcome = api.node_status("ask whether Kubernetes is ready", request).await;
         let (whole, nodes) = match &outcome {
             Ok(node) if node.ready || has_first_settings(api) => return outcome,
             Err(error) if !error.is_transient() => return outcome,

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::status::CordonView;
 use crate::cli::failure::CommandFailure;
 use crate::cli::{candidates, parse};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, ProgressDisplay, Render};
 
 #[derive(Debug, Subcommand)]
@@ -54,26 +54,18 @@ impl SchedulingCommand {
         let (node, reply) = match self {
             Self::Drain(drain) => return drain.run(api, out).await,
             Self::Cordon(target) => {
-                let (what, request) = ("cordon the node", CordonNodeRequest {});
+                let request = CordonNodeRequest {};
+                let what = "cordon the node";
                 let node = target.select(api, what).await?;
-                let call = api.call(
-                    CallIdempotency::IdempotentChange,
-                    what,
-                    request,
-                    async |client, request| client.cordon_node(request).await,
-                );
-                (node, call.await?)
+                let call = api.cordon_node(what, request).await?;
+                (node, call)
             }
             Self::Uncordon(target) => {
-                let (what, request) = ("uncordon the node", UncordonNodeRequest {});
+                let request = UncordonNodeRequest {};
+                let what = "uncordon the node";
                 let node = target.select(api, what).await?;
-                let call = api.call(
-                    CallIdempotency::IdempotentChange,
-                    what,
-                    request,
-                    async |client, request| client.uncordon_node(request).await,
-                );
-                (node, call.await?)
+                let call = api.uncordon_node(what, request).await?;
+                (node, call)
             }
         };
         let CordonReply { cordon } = reply;
@@ -95,11 +87,7 @@ impl Drain {
         let what = "drain the node";
         let node = self.target.select(api, what).await?;
         let request = DrainNodeRequest { deadline_ms: parse::milliseconds(self.deadline) };
-        let mut replies = api
-            .call(CallIdempotency::IdempotentChange, what, request, async |client, request| {
-                client.drain_node(request).await
-            })
-            .await?;
+        let mut replies = api.drain_node(what, request).await?;
         let (mut progress, mut last) = (ProgressDisplay::new(), None);
         let ended = loop {
             match replies.message().await {

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
 use crate::cli::watch::Watch;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, non_empty, or_dash, table};
 
 /// Show readiness, cordons, units and versions of Kubernetes; also while its API is away
@@ -34,12 +34,8 @@ impl Status {
 }
 
 async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
-    let mut reply = api
-        .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-            client.kubernetes_status(request).await
-        })
-        .await?;
+    let request = KubernetesStatusRequest::default();
+    let mut reply = api.kubernetes_status("ask for the status of Kubernetes", request).await?;
     reply.nodes = api.keep_target_nodes(reply.nodes, |node| &node.name).await?;
     Ok(out.show(&StatusView::from(reply))?)
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::cli::streams::show_streams;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::clock::rfc3339;
 use crate::output::{Printer, Render, print_notice};
 
@@ -67,14 +67,8 @@ impl Dmesg {
         let since_ms = since.map_or_default(parse::milliseconds);
         let request = KernelLogRequest { follow, tail, since_ms };
         let (what, has_prefix) = ("read the kernel's log", !api.names_one_node());
-        let opened = api
-            .open_on_each_node(what, async |api| {
-                api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                    client.kernel_log(request).await
-                })
-                .await
-            })
-            .await?;
+        let opened =
+            api.open_on_each_node(what, async |api| api.kernel_log(what, request).await).await?;
         let mut last = BTreeMap::new();
         show_streams(opened, what, out, |out, node, KernelLogReply { messages }| {
             for KernelMessage { sequence, time_ms, severity, text } in messages {

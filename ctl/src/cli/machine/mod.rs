@@ -14,7 +14,7 @@ use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
 use super::answers::failure_of;
 use super::failure::{CommandFailure, ExitCode, Incomplete};
-use crate::client::{ApiClient, CallError, CallIdempotency, NodeAnswers};
+use crate::client::{ApiClient, CallError, NodeAnswers};
 use crate::output::{Printer, Render, wide_table};
 
 /// Commands about the machines of nodes.
@@ -110,13 +110,7 @@ async fn describe(
     subject: Subject,
 ) -> Result<NodeAnswers<DescribeMachineReply>, CallError> {
     let request = DescribeMachineRequest { subject: subject.into() };
-    api.on_each_node(what, async |api| {
-        api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-            client.describe_machine(request).await
-        })
-        .await
-    })
-    .await
+    api.on_each_node(what, async |api| api.describe_machine(what, request).await).await
 }
 
 /// Asks each selected node for a subject, and shows the entries that `rows` makes of the replies.

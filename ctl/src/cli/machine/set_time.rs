@@ -1,12 +1,13 @@
 //! `time set`.
 
 use clap::Args;
+use muster_messages::OperatorMethod;
 use muster_messages::operator::{SetTimeReply, SetTimeRequest};
 use muster_types::UnixMillis;
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::clock::{format_span, now};
 use crate::output::{Printer, Render};
 
@@ -43,7 +44,7 @@ impl SetTime {
         api.ignores_dates = true;
         let what = "set the cluster's time";
         let call = api.call(
-            CallIdempotency::Idempotent,
+            OperatorMethod::SetTime.idempotency(),
             what,
             SetTimeRequest::default(),
             async |client, mut request| {

@@ -12,7 +12,7 @@ use super::limits::{Lifetime, Nodes, ROLES, lifetime, nodes};
 use super::view::{OperatorView, operator_of};
 use crate::cli::failure::CommandFailure;
 use crate::cli::{candidates, parse};
-use crate::client::{ApiClient, CallIdempotency, GrpcClient};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 /// Add an operator: a name for the audit log, a public key and a role
@@ -54,9 +54,7 @@ impl Add {
             nodes: self.limit.into_message(),
             ttl_ms: self.expires.as_millis(),
         };
-        let add = async |client: &mut GrpcClient, request| client.add_operator(request).await;
-        let reply =
-            api.call(CallIdempotency::IdempotentChange, "add the operator", message, add).await?;
+        let reply = api.add_operator("add the operator", message).await?;
         let operator = operator_of(api, reply.operator)?;
         if let Some(directory) = &self.out {
             api.write_context_for(directory, &self.name)?;

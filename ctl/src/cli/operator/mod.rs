@@ -19,7 +19,7 @@ use self::limits::{Lifetime, Nodes, ROLES, lifetime, nodes};
 use self::view::{Changed, OperatorView, OperatorsView, Removed, operator_of};
 use super::failure::CommandFailure;
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallIdempotency, GrpcClient};
+use crate::client::ApiClient;
 use crate::clock::now;
 use crate::context::{ClusterContext, ContextError};
 use crate::output::Printer;
@@ -74,12 +74,8 @@ impl OperatorCommand {
             Self::Keygen(keygen) => keygen.run(context, out),
             Self::Add(add) => add.run(&mut api()?, out).await,
             Self::List => {
-                let list =
-                    async |client: &mut GrpcClient, request| client.list_operators(request).await;
                 let what = "list the operators";
-                let reply = api()?
-                    .call(CallIdempotency::Idempotent, what, ListOperatorsRequest {}, list)
-                    .await?;
+                let reply = api()?.list_operators(what, ListOperatorsRequest {}).await?;
                 let operators = reply.operators.into_iter().map(OperatorView::from).collect();
                 Ok(out.show(&OperatorsView { now: now(), operators })?)
             }
@@ -87,10 +83,7 @@ impl OperatorCommand {
             Self::Remove { name } => {
                 let (api, what) = (&mut api()?, "remove the operator");
                 let message = RemoveOperatorRequest { name };
-                let remove =
-                    async |client: &mut GrpcClient, request| client.remove_operator(request).await;
-                let reply =
-                    api.call(CallIdempotency::IdempotentChange, what, message, remove).await?;
+                let reply = api.remove_operator(what, message).await?;
                 Ok(out.show(&Removed { removed: operator_of(api, reply.operator)? })?)
             }
         }
@@ -105,10 +98,7 @@ impl Change {
             limit: self.limit.map(|nodes| NodeLimit { nodes: nodes.into_message() }),
             ttl_ms: self.expires.map(Lifetime::as_millis),
         };
-        let change = async |client: &mut GrpcClient, request| client.change_operator(request).await;
-        let reply = api
-            .call(CallIdempotency::IdempotentChange, "change the operator", message, change)
-            .await?;
+        let reply = api.change_operator("change the operator", message).await?;
         Ok(out.show(&Changed { operator: operator_of(api, reply.operator)? })?)
     }
 }

@@ -14,7 +14,7 @@ use super::error::OsError;
 use crate::cli::confirm::{confirm_removals, list_removals};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::files;
 use crate::output::{Printer, Render};
 
@@ -53,10 +53,7 @@ async fn send(
     dry_run: bool,
 ) -> Result<ReplaceNodeFileReply, CallError> {
     let request = ReplaceNodeFileRequest { text: text.to_owned(), dry_run };
-    api.call(CallIdempotency::Idempotent, "replace node.yaml", request, async |client, request| {
-        client.replace_node_file(request).await
-    })
-    .await
+    api.replace_node_file("replace node.yaml", request).await
 }
 
 /// Returns true once the node has stored the file. It may be silent meanwhile.

@@ -11,7 +11,7 @@ use muster_types::Role;
 use super::error::OsError;
 use crate::cli::failure::CommandFailure;
 use crate::client::search::allow_search;
-use crate::client::{ApiClient, CALL_TIMEOUT, CallError, CallIdempotency};
+use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::context::ClusterContext;
 use crate::output::print_notice;
 
@@ -148,10 +148,7 @@ pub(super) async fn for_adoption(
 
 /// Returns true if an admin has created this token for control-plane nodes.
 async fn admits_control_plane(api: &mut ApiClient, token: &Token) -> Result<bool, CallError> {
-    let (kind, what) = (CallIdempotency::Idempotent, "list the tokens");
-    let listed = api.call(kind, what, ListTokensRequest {}, async |client, request| {
-        client.list_tokens(request).await
-    });
-    let own = listed.await?.tokens.into_iter().find(|one| one.id == token.id().as_str());
+    let listed = api.list_tokens("list the tokens", ListTokensRequest {}).await?;
+    let own = listed.tokens.into_iter().find(|one| one.id == token.id().as_str());
     Ok(own.is_some_and(|own| own.roles().any(|role| role == NodeRole::ControlPlane)))
 }

@@ -16,7 +16,7 @@ use super::source::{LocalRelease, ReleaseSource};
 use super::trust::ClusterKeys;
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, ProgressDisplay, Render, format_size};
 
 /// Attempts to send what a node lacks. Each continues the one before, unless another node has to take over.
@@ -113,11 +113,7 @@ async fn upload(
         sent += body.len() as u64;
         let request = UploadReleaseChunkRequest { release: release.clone(), number, body };
         let what = "send the release";
-        let uploaded = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.upload_release_chunk(request).await
-            })
-            .await;
+        let uploaded = api.upload_release_chunk(what, request).await;
         match uploaded {
             Err(CallError::Failed { .. }) if api.endpoint() != endpoint => return Ok(()),
             uploaded => drop(uploaded?),
@@ -134,10 +130,7 @@ async fn begin(
     signed: &SignedManifest,
 ) -> Result<ImportReleaseReply, CallError> {
     let request = ImportReleaseRequest { head: signed.to_head() };
-    api.call(CallIdempotency::Idempotent, "import the release", request, async |client, request| {
-        client.import_release(request).await
-    })
-    .await
+    api.import_release("import the release", request).await
 }
 
 #[derive(Debug, Serialize)]

@@ -7,15 +7,11 @@ use muster_messages::operator::{
 use serde::Serialize;
 
 use crate::cli::failure::CommandFailure;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, Render, format_size, non_empty, or_dash, table};
 
 pub(crate) async fn list_releases(api: &mut ApiClient) -> Result<ListReleasesReply, CallError> {
-    let (what, request) = ("list the releases", ListReleasesRequest {});
-    api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-        client.list_releases(request).await
-    })
-    .await
+    api.list_releases("list the releases", ListReleasesRequest {}).await
 }
 
 pub(super) async fn list(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
@@ -37,11 +33,8 @@ pub(crate) async fn remove_release(
     version: String,
     api: &mut ApiClient,
 ) -> Result<RemoveReleaseReply, CallError> {
-    let (what, request) = ("remove the release", RemoveReleaseRequest { version });
-    api.call(CallIdempotency::IdempotentChange, what, request, async |client, request| {
-        client.remove_release(request).await
-    })
-    .await
+    let request = RemoveReleaseRequest { version };
+    api.remove_release("remove the release", request).await
 }
 
 #[derive(Debug, Serialize)]

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::{candidates, parse};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render, or_dash, table};
 
 /// Check if nodes can be taken down now, by the checks that a rollout makes before each node
@@ -32,11 +32,7 @@ impl CanGo {
         let is_overview = self.names.is_empty();
         let request = CheckDisruptionRequest { nodes: self.names };
         let what = "check if the nodes can be taken down";
-        let CheckDisruptionReply { nodes } = api
-            .call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.check_disruption(request).await
-            })
-            .await?;
+        let CheckDisruptionReply { nodes } = api.check_disruption(what, request).await?;
         let nodes: Vec<_> = nodes.into_iter().map(NodeCheck::from).collect();
         let needed: Vec<_> =
             nodes.iter().filter(|node| !node.can_go).map(|node| node.name.clone()).collect();

@@ -11,15 +11,16 @@ mod view;
 mod watch;
 
 use clap::{Args, Subcommand};
+use muster_messages::OperatorMethod;
 use muster_messages::operator::control_rollout_request::Action;
 use muster_messages::operator::rollout::{Phase, Stage};
-use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest, Rollout};
+use muster_messages::operator::{ControlRolloutReply, ControlRolloutRequest, Idempotency, Rollout};
 
 use self::view::{RolloutListView, RolloutView};
 use self::watch::{Goal, follow};
 use super::failure::CommandFailure;
 use super::{candidates, parse};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, print_notice};
 
 pub(crate) use self::can_go::CanGo;
@@ -144,12 +145,12 @@ impl RolloutCommand {
 
 /// In an upgrade of Kubernetes, a resume or a retry can lead straight to the pause for an old API server. A
 /// repetition would confirm that one unseen.
-fn idempotency(action: Action, rollout: Option<&Rollout>) -> CallIdempotency {
+fn idempotency(action: Action, rollout: Option<&Rollout>) -> Idempotency {
     let continues = matches!(action, Action::Resume | Action::Retry);
     if continues && rollout.is_some_and(|one| one.stage() != Stage::Unspecified) {
-        CallIdempotency::NonIdempotent
+        Idempotency::NonIdempotent
     } else {
-        CallIdempotency::IdempotentChange
+        OperatorMethod::ControlRollout.idempotency()
     }
 }
 
@@ -163,7 +164,7 @@ mod tests {
             let rollout = Rollout { stage: stage.into(), ..Rollout::default() };
             [Action::Resume, Action::Retry].map(|action| idempotency(action, Some(&rollout)))
         };
-        assert_eq!(of(Stage::ApiServers), [CallIdempotency::NonIdempotent; 2]);
-        assert_eq!(of(Stage::Unspecified), [CallIdempotency::IdempotentChange; 2]);
+        assert_eq!(of(Stage::ApiServers), [Idempotency::NonIdempotent; 2]);
+        assert_eq!(of(Stage::Unspecified), [Idempotency::IdempotentChange; 2]);
     }
 }

@@ -19,7 +19,7 @@ use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::{Goal, follow};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::clock::format_span;
 use crate::output::{Printer, print_notice};
 
@@ -354,14 +354,11 @@ async fn call(
     let kind = request.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref());
     let is_privileged = matches!(kind, Some(Kind::Rotate(_) | Kind::Shutdown(_) | Kind::Reset(_)))
         || matches!(kind, Some(Kind::Reboot(reboot)) if !reboot.os.is_empty());
-    api.call(CallIdempotency::Idempotent, WHAT, request, async |client, request| {
-        if is_privileged {
-            client.start_privileged_rollout(request).await
-        } else {
-            client.start_rollout(request).await
-        }
-    })
-    .await
+    if is_privileged {
+        api.start_privileged_rollout(WHAT, request).await
+    } else {
+        api.start_rollout(WHAT, request).await
+    }
 }
 
 /// Like [`call`], and prints the warnings.

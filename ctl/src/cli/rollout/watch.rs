@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::changes::RolloutChangeFilter;
 use super::view::RolloutView;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode, summary};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::Printer;
 
 /// Interval between two looks.
@@ -49,10 +49,7 @@ impl CommandError for RolloutError {
 
 pub(crate) async fn list_rollouts(api: &mut ApiClient) -> Result<ListRolloutsReply, CallError> {
     let what = "list the rollouts";
-    api.call(CallIdempotency::Idempotent, what, ListRolloutsRequest {}, async |client, request| {
-        client.list_rollouts(request).await
-    })
-    .await
+    api.list_rollouts(what, ListRolloutsRequest {}).await
 }
 
 fn outage_timeout(rollout: Option<&Rollout>) -> Duration {

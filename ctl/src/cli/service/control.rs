@@ -13,7 +13,7 @@ use crate::cli::answers::show_answers;
 use crate::cli::candidates;
 use crate::cli::confirm::{ConfirmError, confirm};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode, Incomplete};
-use crate::client::{ApiClient, CallIdempotency, NodeAnswers};
+use crate::client::{ApiClient, NodeAnswers};
 use crate::output::{Printer, print_notice};
 
 /// Name of the unit whose loss can stop the whole cluster.
@@ -173,17 +173,8 @@ async fn control(
     };
     // A second restart of a unit is harmless, and the others change nothing.
     let request = ControlUnitRequest { unit, action: action.into(), keep_majority_without };
-    let NodeAnswers { answers, failures } = api
-        .on_each_node(what, async |api| {
-            api.call(
-                CallIdempotency::IdempotentChange,
-                what,
-                request.clone(),
-                async |client, request| client.control_unit(request).await,
-            )
-            .await
-        })
-        .await?;
+    let NodeAnswers { answers, failures } =
+        api.on_each_node(what, async |api| api.control_unit(what, request.clone()).await).await?;
     let unfinished = |(node, reply): &(String, ControlUnitReply)| {
         let unit = reply.unit.as_ref().filter(|unit| !has_obeyed(unit, action))?;
         let (name, phase) = (&unit.name, unit.phase().word());

@@ -4,7 +4,7 @@ use std::fmt;
 
 use muster_messages::operator::{EtcdMemberStatus, EtcdStatusReply, EtcdStatusRequest};
 
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 
 /// The error in the status of a member without a leader (etcd's `ErrNoLeader`).
 const NO_LEADER: &str = "etcdserver: no leader";
@@ -26,14 +26,7 @@ impl EtcdLoss {
     /// stop. Later calls name the same nodes.
     pub(super) async fn ask(api: &mut ApiClient, what: &'static str) -> Result<Self, CallError> {
         let stopping = api.fix_selected_nodes(what).await?;
-        let EtcdStatusReply { members } = api
-            .call(
-                CallIdempotency::Idempotent,
-                what,
-                EtcdStatusRequest {},
-                async |client, request| client.etcd_status(request).await,
-            )
-            .await?;
+        let EtcdStatusReply { members } = api.etcd_status(what, EtcdStatusRequest {}).await?;
         Ok(Self::of(stopping, &members))
     }
 

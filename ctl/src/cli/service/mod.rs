@@ -15,7 +15,7 @@ use super::answers::show_answers;
 use super::candidates;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::watch::Watch;
-use crate::client::{ApiClient, CallError, CallIdempotency, NodeAnswers};
+use crate::client::{ApiClient, CallError, NodeAnswers};
 use crate::output::Printer;
 
 /// List the units of nodes: the supervised processes, and musterd itself
@@ -116,11 +116,5 @@ impl Status {
 /// Asks each selected node for its units.
 async fn list_units(api: &mut ApiClient) -> Result<NodeAnswers<ListUnitsReply>, CallError> {
     let what = "list the units";
-    api.on_each_node(what, async |api| {
-        api.call(CallIdempotency::Idempotent, what, ListUnitsRequest {}, async |client, request| {
-            client.list_units(request).await
-        })
-        .await
-    })
-    .await
+    api.on_each_node(what, async |api| api.list_units(what, ListUnitsRequest {}).await).await
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::files;
 
 /// Most control-plane nodes that found a cluster, and enough endpoints for a worker.
@@ -77,12 +77,8 @@ impl WorkerConfig {
         }
         let planes = members.members.iter().filter(|one| one.role() == NodeRole::ControlPlane);
         let endpoints = planes.filter_map(|one| one.address.parse().ok()).take(MAX_ENDPOINTS);
-        let (what, request) = ("list the operators", ListOperatorsRequest {});
-        let listed =
-            api.call(CallIdempotency::Idempotent, what, request, async |client, request| {
-                client.list_operators(request).await
-            });
-        let admin = listed.await?.operators.into_iter().find(|one| one.role() == AccessRole::Admin);
+        let listed = api.list_operators("list the operators", ListOperatorsRequest {}).await?;
+        let admin = listed.operators.into_iter().find(|one| one.role() == AccessRole::Admin);
         Ok(Self {
             cluster_name,
             endpoints: endpoints.collect(),
@@ -124,18 +120,12 @@ impl WorkerConfig {
 }
 
 async fn has_kubernetes(api: &mut ApiClient) -> Result<bool, CallError> {
-    let (what, request) = ("ask for the status of Kubernetes", KubernetesStatusRequest::default());
-    let asked =
-        api.call(CallIdempotency::Idempotent, what, request, async |client, request| match client
-            .kubernetes_status(request)
-            .await
-        {
-            Err(status) if status.code() == tonic::Code::FailedPrecondition => {
-                Ok(tonic::Response::new(false))
-            }
-            other => other.map(|reply| reply.map(|_| true)),
-        });
-    asked.await
+    let request = KubernetesStatusRequest::default();
+    match api.kubernetes_status("ask for the status of Kubernetes", request).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.has_code(tonic::Code::FailedPrecondition) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 fn read_model(path: &Path, name: Option<&NodeName>) -> Result<NodeConfig, CommandFailure> {

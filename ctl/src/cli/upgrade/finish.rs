@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::confirm::{confirm, has_terminal};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
 const WHAT: &str = "finish the upgrade";
@@ -102,7 +102,7 @@ impl Finish {
             dry_run: false,
             allows_older_workers: self.allow_older_workers,
         };
-        let reply = call(api, CallIdempotency::IdempotentChange, message).await?;
+        let reply = api.finish_upgrade(WHAT, message).await?;
         view.feature_level = reply.feature_levels.unwrap_or_default().current;
         view.raised = view.feature_level > before.current;
         // A repeated call finds the level raised, and has none.
@@ -118,16 +118,6 @@ impl Finish {
     }
 }
 
-async fn call(
-    api: &mut ApiClient,
-    kind: CallIdempotency,
-    message: FinishUpgradeRequest,
-) -> Result<FinishUpgradeReply, CommandFailure> {
-    Ok(api
-        .call(kind, WHAT, message, async |client, request| client.finish_upgrade(request).await)
-        .await?)
-}
-
 /// `level`: the cluster's. With it, a node that ignores the dry run raises nothing either.
 async fn dry_run(api: &mut ApiClient, level: u32) -> Result<FinishUpgradeReply, CommandFailure> {
     let message = FinishUpgradeRequest {
@@ -135,7 +125,7 @@ async fn dry_run(api: &mut ApiClient, level: u32) -> Result<FinishUpgradeReply, 
         dry_run: true,
         allows_older_workers: false,
     };
-    call(api, CallIdempotency::Idempotent, message).await
+    Ok(api.finish_upgrade(WHAT, message).await?)
 }
 
 /// Returns once every API server enforces the default of Pod Security.

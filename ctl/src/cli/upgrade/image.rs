@@ -129,7 +129,7 @@ pub(super) async fn ask_nodes(
 ) -> Result<(Vec<NodeStatusReply>, bool), CommandFailure> {
     let mut api = api.clone();
     api.select_all_by_default();
-    let asked = api.node_status("check the nodes").await?;
+    let asked = api.status_of_selected("check the nodes").await?;
     let nodes = asked.answers.into_iter().map(|(name, status)| NodeStatusReply { name, ..status });
     Ok((nodes.collect(), asked.failures.is_empty()))
 }

@@ -18,7 +18,7 @@ use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
 use crate::cli::release::{Build, list_releases};
 use crate::cli::rollout::Start;
-use crate::client::{ApiClient, CallIdempotency};
+use crate::client::ApiClient;
 use crate::components::upstream::{KubernetesChoice, Upstream};
 use crate::components::{self, ComponentError, list};
 use crate::output::{OutputFormat, Printer, print_notice};
@@ -130,14 +130,9 @@ fn versions<'a>(
 }
 
 async fn running(nodes: &[KubernetesNode], api: &mut ApiClient) -> Result<Running, CommandFailure> {
-    let reply = api.call(
-        CallIdempotency::Idempotent,
-        "plan the upgrade",
-        EtcdStatusRequest {},
-        async |client, request| client.etcd_status(request).await,
-    );
+    let reply = api.etcd_status("plan the upgrade", EtcdStatusRequest {}).await?;
     let etcd: BTreeSet<ProgramVersion> =
-        reply.await?.members.iter().filter_map(|one| one.version.parse().ok()).collect();
+        reply.members.iter().filter_map(|one| one.version.parse().ok()).collect();
     let found = versions(nodes, API_SERVER).min().zip(etcd.first().zip(etcd.last()));
     let (kubernetes, (oldest, newest)) = found.ok_or(KubernetesError::UnknownVersions)?;
     Ok(Running {

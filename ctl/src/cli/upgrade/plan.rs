@@ -16,7 +16,7 @@ use crate::cli::failure::CommandFailure;
 use crate::cli::release::list_releases;
 use crate::cli::rollout::Start;
 use crate::cli::rollout::components::{ComponentChange, ETCD, ReleasedVersions, RunningVersions};
-use crate::client::{ApiClient, CallError, CallIdempotency};
+use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, non_empty, print_notice};
 
 const WHAT: &str = "plan the upgrade";
@@ -108,13 +108,7 @@ async fn running_versions(
     let mut running = RunningVersions::from([("musterd", muster.clone()), ("os", muster)]);
     if released.contains_key(ETCD) && members.iter().any(|one| one.role() == NodeRole::ControlPlane)
     {
-        let reply = api.call(
-            CallIdempotency::Idempotent,
-            WHAT,
-            EtcdStatusRequest {},
-            async |client, request| client.etcd_status(request).await,
-        );
-        let etcd = reply.await.unwrap_or_default().members;
+        let etcd = api.etcd_status(WHAT, EtcdStatusRequest {}).await.unwrap_or_default().members;
         running.insert(ETCD, etcd.into_iter().filter_map(|one| non_empty(one.version)).collect());
     }
     if ![KUBELET, CONTAINERD].iter().chain(&WITH_RUNTIME).any(|name| released.contains_key(*name)) {
@@ -149,8 +143,6 @@ pub(super) async fn kubernetes_nodes(
     api: &mut ApiClient,
 ) -> Result<Vec<KubernetesNode>, CallError> {
     let request = KubernetesStatusRequest::default();
-    let reply = api.call(CallIdempotency::Idempotent, WHAT, request, async |client, request| {
-        client.kubernetes_status(request).await
-    });
-    Ok(reply.await?.nodes)
+    let reply = api.kubernetes_status(WHAT, request).await?;
+    Ok(reply.nodes)
 }
