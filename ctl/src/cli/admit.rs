@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::{AdmitNodeReply, AdmitNodeRequest, Applicant};
+use muster_poll::Poller;
 use muster_types::NodeId;
 use muster_types::text::sanitize;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
@@ -65,15 +65,13 @@ impl Admit {
 }
 
 async fn until_members(api: &mut ApiClient, nodes: &[AdmittedNode]) -> Result<(), CommandFailure> {
-    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let poller = Poller::new(CHECK_INTERVAL, JOIN_TIMEOUT);
     loop {
         let members = api.list_members().await?.members;
-        match nodes.iter().find(|node| members.iter().all(|member| member.id != node.id)) {
-            None => return Ok(()),
-            Some(node) if Instant::now() >= deadline => {
-                return Err(NotJoined(node.name.clone()).into());
-            }
-            Some(_) => sleep(CHECK_INTERVAL).await,
+        let missing = nodes.iter().find(|node| members.iter().all(|member| member.id != node.id));
+        let Some(node) = missing else { return Ok(()) };
+        if !poller.next_attempt().await {
+            return Err(NotJoined(node.name.clone()).into());
         }
     }
 }

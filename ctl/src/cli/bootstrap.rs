@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use muster_config::{ConfigDocument, MAX_BYTES};
 use muster_pki::token::Token;
+use muster_poll::Poller;
 use muster_types::NodeId;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::confirm::{confirm, has_terminal};
 use super::failure::{CommandError, CommandFailure, ExitCode};
@@ -169,6 +170,7 @@ async fn until_founded(
     deadline: Instant,
 ) -> Result<TrustAnchor, CommandFailure> {
     let mut progress = ProgressDisplay::new();
+    let poller = Poller::until(CHECK_INTERVAL, deadline);
     let outcome = loop {
         let survey = match api.first_contact(token, Instant::now() + CALL_TIMEOUT).await {
             Ok(FirstContact::Cluster(anchor)) => break Ok(anchor),
@@ -189,10 +191,9 @@ async fn until_founded(
             progress.update(&node.name, &format!("waits for {}", node.waiting_for));
         }
         let error = CallError::from(survey);
-        if !error.is_transient() || Instant::now() >= deadline {
+        if !error.is_transient() || !poller.next_attempt().await {
             break Err(error.into());
         }
-        sleep(CHECK_INTERVAL).await;
     };
     progress.finish();
     outcome

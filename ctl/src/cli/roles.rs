@@ -9,9 +9,9 @@ use muster_messages::operator::{
     ChangeRoleReply, ChangeRoleRequest, PlanStandbyRequest, RoleSettings, SetStandbyReply,
     SetStandbyRequest,
 };
+use muster_poll::Poller;
 use muster_types::text::sanitize;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::confirm::{ConfirmError, confirm, confirm_removals, list_removals};
 use super::failure::{CommandError, CommandFailure, ExitCode};
@@ -116,12 +116,11 @@ impl Promote {
             change(api, plan.id.clone(), NodeRole::ControlPlane, Attempt::At(version)).await?;
         let changed = done.after(plan);
         api.set_timeout(usual_timeout);
-        let deadline = Instant::now() + PROMOTION_TIMEOUT;
+        let poller = Poller::new(CHECK_INTERVAL, PROMOTION_TIMEOUT);
         while !(self.no_wait || votes(api, &changed.id).await?) {
-            if Instant::now() >= deadline {
+            if !poller.next_attempt().await {
                 return Err(NoVoteYet(changed.name).into());
             }
-            sleep(CHECK_INTERVAL).await;
         }
         Ok(out.show(&changed)?)
     }

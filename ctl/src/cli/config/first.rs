@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use muster_poll::Poller;
 
 use super::error::ApplyError;
 use super::fetch::{Secrets, fetch};
@@ -34,18 +34,18 @@ pub(crate) fn has_first_settings(api: &ApiClient) -> bool {
 
 /// Applies them to a cluster that exists, and deletes the context's copy.
 pub(crate) async fn give_first_settings(api: &mut ApiClient) -> Result<(), CommandFailure> {
-    let (directory, deadline, timeout) = (directory(api), Instant::now() + PATIENCE, api.timeout());
+    let directory = directory(api);
+    let timeout = api.timeout();
+    let poller = Poller::new(RETRY_DELAY, PATIENCE);
     let files = files::read_checked(&directory)?;
     api.set_timeout(timeout.max(CALL_TIMEOUT));
     let result = loop {
-        match Box::pin(apply(api, &directory, &files)).await {
-            Err(error)
-                if Instant::now() < deadline
-                    && ![ExitCode::Config, ExitCode::Usage].contains(&error.exit_code()) =>
-            {
-                sleep(RETRY_DELAY).await;
-            }
-            result => break result,
+        let result = Box::pin(apply(api, &directory, &files)).await;
+        let may_pass = result
+            .as_ref()
+            .is_err_and(|error| !matches!(error.exit_code(), ExitCode::Config | ExitCode::Usage));
+        if !may_pass || !poller.next_attempt().await {
+            break result;
         }
     };
     api.set_timeout(timeout);

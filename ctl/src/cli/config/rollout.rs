@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use muster_messages::NeededRestart;
 use muster_messages::operator::NodeConfigStatus;
+use muster_poll::Poller;
 use muster_types::text::{sanitize, short_list};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::status::fetch_status;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -82,17 +82,18 @@ impl Rollout {
 
 /// Returns the selected nodes once all have the current version.
 async fn converged_nodes(api: &mut ApiClient) -> Result<Vec<NodeConfigStatus>, CommandFailure> {
-    let deadline = Instant::now() + api.timeout();
+    let poller = Poller::new(INTERVAL, api.timeout());
     loop {
         let status = fetch_status(api).await?;
         let nodes = api.keep_target_nodes(status.nodes, |node| &node.node).await?;
-        match nodes.iter().find(|node| node.version != status.version || node.digest.is_empty()) {
-            _ if status.trial.is_some() => return Err(RolloutError::OnTrial.into()),
-            None => return Ok(nodes),
-            Some(node) if Instant::now() > deadline => {
-                return Err(RolloutError::of(node).into());
-            }
-            Some(_) => sleep(INTERVAL).await,
+        if status.trial.is_some() {
+            return Err(RolloutError::OnTrial.into());
+        }
+        let behind =
+            nodes.iter().find(|node| node.version != status.version || node.digest.is_empty());
+        let Some(node) = behind else { return Ok(nodes) };
+        if !poller.next_attempt().await {
+            return Err(RolloutError::of(node).into());
         }
     }
 }

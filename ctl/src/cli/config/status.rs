@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
+use muster_poll::Poller;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::watch::Watch;
@@ -96,17 +96,15 @@ pub(super) async fn wait_until_applied(
     only: Option<&BTreeSet<String>>,
     limit: Duration,
 ) -> Result<(), CommandFailure> {
-    let deadline = Instant::now() + limit;
+    let poller = Poller::new(WAIT_INTERVAL, limit);
     api.set_timeout(CALL_TIMEOUT);
     // In a large cluster, one reply may not cover all nodes.
     let mut done = BTreeSet::new();
     let mut warnings = BTreeSet::new();
     loop {
-        let reply = fetch_status(api).await;
-        let is_late = Instant::now() >= deadline;
-        match reply {
-            Err(error) if is_late || error.is_final_answer() => return Err(error.into()),
-            Err(_) => {}
+        let timeout_error: CommandFailure = match fetch_status(api).await {
+            Err(error) if error.is_final_answer() => return Err(error.into()),
+            Err(error) => error.into(),
             Ok(reply) if reply.version > version => return Err(WaitError::Replaced(version).into()),
             Ok(mut reply) => {
                 reply.nodes.retain(|node| only.is_none_or(|only| only.contains(&node.node)));
@@ -132,12 +130,13 @@ pub(super) async fn wait_until_applied(
                     return Err(
                         WaitError::Problems { version, lines: lines.join("\n"), next }.into()
                     );
-                } else if is_late {
-                    return Err(WaitError::Late(version, lines.join("\n")).into());
                 }
+                WaitError::Late(version, lines.join("\n")).into()
             }
+        };
+        if !poller.next_attempt().await {
+            return Err(timeout_error);
         }
-        sleep(WAIT_INTERVAL).await;
     }
 }
 

@@ -8,8 +8,8 @@ use clap::Args;
 use muster_backup::{BackupError, EtcdBackup};
 use muster_messages::operator::etcd_restore_reply::Phase;
 use muster_messages::operator::{self as wire, EtcdRestoreReply};
+use muster_poll::Poller;
 use muster_types::error::chain;
-use tokio::time::{Instant, sleep};
 
 use super::restore_view::{RestorePlanView, RestoreProgressView};
 use super::restored_nodes;
@@ -234,7 +234,7 @@ async fn follow(
     limit: Duration,
     display: &mut ProgressDisplay,
 ) -> Result<EtcdRestoreReply, RestoreCommandError> {
-    let start = Instant::now();
+    let poller = Poller::new(POLL_INTERVAL, limit);
     loop {
         let summary = RestoreProgressView::from(last.clone()).text();
         match last.phase() {
@@ -243,10 +243,11 @@ async fn follow(
                 return Ok(last);
             }
             Phase::Failed => return Err(RestoreCommandError::Failed(summary)),
-            _ if start.elapsed() > limit => return Err(RestoreCommandError::Unfinished(summary)),
             _ => display.update("restore", &summary),
         }
-        sleep(POLL_INTERVAL).await;
+        if !poller.next_attempt().await {
+            return Err(RestoreCommandError::Unfinished(summary));
+        }
         match status(api).await {
             Ok(reply) if reply.id == last.id => last = reply,
             Ok(_) => return Err(RestoreCommandError::Failed("another restore has begun".into())),

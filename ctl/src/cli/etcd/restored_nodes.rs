@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use muster_messages::operator::{KubernetesNode, KubernetesStatusReply, KubernetesStatusRequest};
+use muster_poll::Poller;
 use muster_types::text::{sanitize, short_list};
-use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::client::ApiClient;
@@ -18,7 +18,8 @@ pub(super) async fn wait(
     limit: Duration,
     display: &mut ProgressDisplay,
 ) -> Option<String> {
-    let (mut api, start) = (api.clone(), Instant::now());
+    let mut api = api.clone();
+    let poller = Poller::new(POLL_INTERVAL, limit);
     loop {
         let request = KubernetesStatusRequest::default();
         let missing = match api.kubernetes_status("look up the Nodes", request).await {
@@ -27,11 +28,10 @@ pub(super) async fn wait(
             Err(error) if error.has_code(Code::FailedPrecondition) => return None,
             Err(error) => error.to_string(),
         };
-        if start.elapsed() > limit {
+        display.update("kubernetes", &missing);
+        if !poller.next_attempt().await {
             return Some(missing);
         }
-        display.update("kubernetes", &missing);
-        sleep(POLL_INTERVAL).await;
     }
 }
 

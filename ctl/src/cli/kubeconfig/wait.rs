@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_messages::operator::{KubeconfigReply, NodeStatusReply, NodeStatusRequest};
 use muster_pki::leaf::KeyPair;
+use muster_poll::Poller;
 use muster_types::kubernetes::API_SERVER;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -215,6 +216,7 @@ pub(super) async fn until_usable(
 ) -> Result<KubernetesApi, CommandFailure> {
     // The API server runs, so more time would not help against a wrong address.
     let deadline = patience.deadline.min(Instant::now() + WAIT_TIMEOUT);
+    let poller = Poller::until(ROUND_INTERVAL, deadline);
     let mut progress = ProgressDisplay::new();
     let outcome = loop {
         let attempt = async {
@@ -226,11 +228,10 @@ pub(super) async fn until_usable(
             Ok(Err(error)) => summary(&*error),
             Err(_) => "no answer in time".to_owned(),
         };
-        if Instant::now() >= deadline {
+        progress.update(server, &why);
+        if !poller.next_attempt().await {
             break Err(WaitError::Unusable { server: server.to_owned(), why }.into());
         }
-        progress.update(server, &why);
-        sleep(ROUND_INTERVAL).await;
     };
     progress.finish();
     outcome

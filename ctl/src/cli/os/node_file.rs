@@ -7,8 +7,8 @@ use clap::Args;
 use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::{Member, ReplaceNodeFileReply, ReplaceNodeFileRequest};
+use muster_poll::Poller;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::error::OsError;
 use crate::cli::confirm::{confirm_removals, list_removals};
@@ -58,14 +58,17 @@ async fn send(
 
 /// Returns true once the node has stored the file. It may be silent meanwhile.
 async fn is_stored(api: &mut ApiClient, text: &str) -> bool {
-    let end = Instant::now() + TIMEOUT;
-    while Instant::now() < end {
-        match send(api, text, true).await {
-            Ok(reply) if reply.is_stored || !reply.is_pending => return reply.is_stored,
-            _ => sleep(INTERVAL).await,
+    let poller = Poller::new(INTERVAL, TIMEOUT);
+    loop {
+        if let Ok(reply) = send(api, text, true).await
+            && (reply.is_stored || !reply.is_pending)
+        {
+            return reply.is_stored;
+        }
+        if !poller.next_attempt().await {
+            return false;
         }
     }
-    false
 }
 
 impl ReplaceNodeFile {

@@ -6,7 +6,7 @@ use clap::Args;
 use muster_messages::operator::Rollout;
 use muster_messages::operator::disruption::{self, Kind};
 use muster_messages::operator::rollout::{Phase, Progress};
-use tokio::time::{Instant, sleep};
+use muster_poll::Poller;
 
 use super::start::Start;
 use super::watch::list_rollouts;
@@ -78,8 +78,9 @@ fn open_upgrade(rollout: Rollout) -> Option<(Rollout, String)> {
 async fn await_end(upgrade: &Rollout, api: &mut ApiClient) -> bool {
     let options = upgrade.options.clone().unwrap_or_default();
     let trial = Duration::from_millis(options.settle_ms.saturating_add(options.deadline_ms));
-    let (begun, mut is_waiting) = (Instant::now(), false);
-    while begun.elapsed() < trial + FALLBACK_MARGIN {
+    let poller = Poller::new(POLL_INTERVAL, trial + FALLBACK_MARGIN);
+    let mut is_waiting = false;
+    loop {
         match list_rollouts(api).await.ok().and_then(|mut reply| reply.rollouts.pop()) {
             Some(last) if last.id == upgrade.id && last.phase() == Phase::Aborted => {
                 let Some(name) = holder(&last) else { return true };
@@ -94,7 +95,8 @@ async fn await_end(upgrade: &Rollout, api: &mut ApiClient) -> bool {
             None if is_waiting => {}
             Some(_) | None => return false,
         }
-        sleep(POLL_INTERVAL).await;
+        if !poller.next_attempt().await {
+            return false;
+        }
     }
-    false
 }

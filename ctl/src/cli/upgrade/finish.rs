@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_messages::operator::{FinishUpgradeReply, FinishUpgradeRequest, LevelChange};
+use muster_poll::Poller;
 use muster_types::text::short_list;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use crate::cli::confirm::{confirm, has_terminal};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -134,14 +134,12 @@ async fn await_restarts(
     level: u32,
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
-    let (deadline, mut shown) = (Instant::now() + RESTART_LIMIT, Vec::new());
+    let poller = Poller::new(RESTART_INTERVAL, RESTART_LIMIT);
+    let mut shown = Vec::new();
     loop {
         let restarting = dry_run(api, level).await?.restarting;
         if restarting.is_empty() {
             return Ok(());
-        }
-        if Instant::now() >= deadline {
-            return Err(FinishError::NotRestarted(short_list(&restarting)).into());
         }
         if restarting != shown {
             out.note(&format!(
@@ -150,7 +148,9 @@ async fn await_restarts(
             ));
             shown = restarting;
         }
-        sleep(RESTART_INTERVAL).await;
+        if !poller.next_attempt().await {
+            return Err(FinishError::NotRestarted(short_list(&shown)).into());
+        }
     }
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use muster_messages::operator::disruption::Upgrade as ToRelease;
 use muster_messages::operator::{IncompleteRelease, NodeStatusReply};
+use muster_poll::Poller;
 use muster_release::ReleaseManifest;
 use muster_types::text::counted;
-use tokio::time::{Instant, sleep};
 
 use super::plan;
 use super::preflight::{self, PreflightError, UpgradeProgress};
@@ -141,7 +141,8 @@ async fn until_fetched(
     api: &mut ApiClient,
 ) -> Result<(), CommandFailure> {
     let mut progress = ProgressDisplay::new();
-    let (mut last, mut since) = (None, Instant::now());
+    let mut last = None;
+    let mut poller = Poller::new(INTERVAL, STALL);
     loop {
         let releases = list_releases(api).await?.releases.into_iter();
         let mut lacking: Vec<IncompleteRelease> =
@@ -153,8 +154,12 @@ async fn until_fetched(
         }
         let state = Some((lacking.len(), lacking.iter().map(|node| node.held).sum::<u64>()));
         if state != last {
-            (last, since) = (state, Instant::now());
-        } else if since.elapsed() > STALL {
+            // The time limit begins again with each byte.
+            last = state;
+            poller = Poller::new(INTERVAL, STALL);
+        }
+        progress.update("release", &format!("{} to fetch it", counted(lacking.len(), "node")));
+        if !poller.next_attempt().await {
             progress.finish();
             // Without a known problem, the rollout can wait as well.
             return match lacking.into_iter().find(|node| !node.problem.is_empty()) {
@@ -164,7 +169,5 @@ async fn until_fetched(
                 None => Ok(()),
             };
         }
-        progress.update("release", &format!("{} to fetch it", counted(lacking.len(), "node")));
-        sleep(INTERVAL).await;
     }
 }
