@@ -9,7 +9,7 @@
 # toolchain, so BUILD.txt names it.
 #
 #   --architecture, --kubernetes, --lock, --components, --key    as for both scripts, with absolute paths
-#   --copy-kubernetes, --secure-boot, --extension                as for build.sh
+#   --secure-boot, --extension                                   as for build.sh
 #   --fast                                                       as for package.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,7 +24,6 @@ set -- "${@:3}"
 while (($#)); do
   case $1 in
     --fast) package_options+=("$1") && shift && continue ;;
-    --copy-kubernetes) os_options+=("$1") && shift && continue ;;
   esac
   [[ ${2-} ]] || usage
   case $1 in

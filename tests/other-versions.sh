@@ -4,7 +4,6 @@
 #   previous   musterd and musterctl of the last release in tests/compat/versions.txt, or of $MUSTER_PREVIOUS
 #   next       musterd of this tree with the feature `next`: a synthetic newer version
 #   first      musterd and musterctl of the first release, whose state `musterd migrate` converts
-#   second     musterd and musterctl of 20faab8c, whose state opens after a stop of the whole cluster
 #
 # A release is built once, from the history of the repository. It shares the dependencies whose versions have not
 # changed since, if a build of the workspace with tests has compiled them before. After the build of deploy/cargo.sh,
@@ -19,18 +18,14 @@ mapfile -t releases < <(grep -v '^#' tests/compat/versions.txt)
 # The tree may belong to another user than root.
 git() { command git -c safe.directory='*' "$@"; }
 
-build_previous() { build_release previous; }
-
-build_second() { build_release second; }
-
-build_release() {
+build_previous() {
   # Another version has other file names in the shared folder, and its name in messages.
-  sed -i 's/^\(version = "[^"]*\)/\1+'"$1/" Cargo.toml
-  sed -i '/^name = "muster/{n;s/"$/+'"$1"'"/}' Cargo.lock
+  sed -i 's/^\(version = "[^"]*\)/\1+previous/' Cargo.toml
+  sed -i '/^name = "muster/{n;s/"$/+previous"/}' Cargo.lock
   # Only its tests need the optimisation.
   sed -i '/^muster-\(formation\|gossip\) = { opt-level/d' Cargo.toml
   # For `--workspace` and `--examples`, see deploy/cargo.sh.
-  CARGO_TARGET_DIR=$target/$1 cargo build --locked --workspace --examples --bin musterd --bin musterctl
+  CARGO_TARGET_DIR=$target/previous cargo build --locked --workspace --examples --bin musterd --bin musterctl
 }
 
 # Its dependencies have other features, so it shares none. Only the two programs are kept.
@@ -62,16 +57,15 @@ release() (
 versions=()
 for argument; do
   case $argument in
-    previous | next | first | second) versions+=("$argument") ;;
-    *) echo "other-versions.sh: unknown argument $argument; give previous, next, first or second" >&2; exit 64 ;;
+    previous | next | first) versions+=("$argument") ;;
+    *) echo "other-versions.sh: unknown argument $argument; give previous, next or first" >&2; exit 64 ;;
   esac
 done
-((${#versions[@]})) || versions=(previous next first second)
+((${#versions[@]})) || versions=(previous next first)
 for version in "${versions[@]}"; do
   case $version in
     previous) release previous "${MUSTER_PREVIOUS:-${releases[-1]}}" ;;
     next) CARGO_TARGET_DIR=$target/next CARGO_BUILD_WARNINGS=deny deploy/cargo.sh build --bin musterd --features musterd/next ;;
     first) release first "${releases[0]}" ;;
-    second) release second "${releases[1]}" ;;
   esac
 done

@@ -10,7 +10,6 @@
 #   --drivers SET        all (default), or virtio for a small image that runs only in QEMU and KVM
 #   --kubernetes VERSION   upstream's builds of this version, such as 1.37, 1.37.4 or stable (default: deploy/components.yaml)
 #   --lock FILE          the components of an earlier build, by its components-A.lock
-#   --copy-kubernetes    also put Kubernetes beside the image in the release, which nodes of 0.1.0 need
 #   --no-kubernetes      leave Kubernetes and the container runtime out
 #   --components DIR     use this result of `musterctl components fetch`
 #   --overlay DIR        copy these files over the root
@@ -39,12 +38,11 @@ repository=$(realpath -- "$(dirname -- "$0")/../..")
 . "$repository/deploy/os/extensions.sh"
 all=raw,iso,pxe,release
 formats=$all out=$repository/dist version='' drivers=all kubernetes=yes components='' overlay='' arguments='' emulation=''
-keys='' extensions=() ready=() consoles='' architecture='' kubernetes_version='' lock='' copy_kubernetes=''
+keys='' extensions=() ready=() consoles='' architecture='' kubernetes_version='' lock=''
 key=$(default_key)
 while (($#)); do
   case $1 in
     --no-kubernetes) kubernetes='' && shift && continue ;;
-    --copy-kubernetes) copy_kubernetes=yes && shift && continue ;;
     --emulation) emulation=yes && shift && continue ;;
     --unsigned) key='' && shift && continue ;;
   esac
@@ -70,7 +68,7 @@ while (($#)); do
 done
 use_architecture "$architecture" || fail 'expected --architecture amd64 or arm64' 64
 check_component_options
-[[ $kubernetes || ! $kubernetes_version$copy_kubernetes ]] || fail 'with --no-kubernetes, leave out --kubernetes and --copy-kubernetes' 64
+[[ $kubernetes || ! $kubernetes_version ]] || fail 'with --no-kubernetes, leave out --kubernetes' 64
 for name in "${ready[@]}"; do read_ready_extension "$name"; done
 if [[ ! $consoles ]]; then
   consoles='tty0 ttyS0,115200'
@@ -124,9 +122,10 @@ trap 'rm -rf --one-file-system -- "$work"' EXIT
 own=$work/own
 mkdir -p "$own"/usr/{bin,lib/muster,share/muster,share/doc/muster/licenses} "$work"/{made,release,overlay,own-initrd}
 for name in musterd muster-init muster-os muster-screen; do strip_program "$bin/$name" "$own/usr/bin/$name"; done
-programs=(etcd etcdutl) staged=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy kubelet)
+programs=(etcd etcdutl)
 [[ ! $kubernetes ]] ||
-  programs+=("${staged[@]}" containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap)
+  programs+=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy kubelet
+    containerd containerd-shim-runc-v2 ctr runc catatonit bridge host-local loopback portmap)
 [[ ! $kubernetes || ! -e $components/helm ]] || programs+=(helm)
 for name in "${programs[@]}"; do
   check_architecture "$components/$name"
@@ -162,7 +161,6 @@ if [[ $formats == *release* ]]; then
   release=$work/made/muster-os-$architecture.release options=()
   [[ ! $kubernetes ]] || options=(--kubernetes-version "$(component_version kubelet)")
   cp "$own/usr/lib/muster/components.json" "$work/release"
-  for name in "${staged[@]}"; do [[ ! $copy_kubernetes ]] || ln "$own/usr/lib/muster/$name" "$work/release"; done
   run_program "$bin/musterctl" release build "$work/release" "$release" "${options[@]}" -o json >/dev/null
   if [[ $key && ! -e $key ]]; then
     deploy/prerequisites.sh minisign

@@ -265,19 +265,6 @@ impl LabCluster {
         self.write_config(&self.config, &document)
     }
 
-    /// Takes the bootstrap window out of a file, as 20faab8c does not know it.
-    fn remove_window(&self, path: &std::path::Path) -> Result<()> {
-        let mut document: Value = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
-        let cluster = document["cluster"].as_object_mut().context("no section cluster")?;
-        if cluster.remove("bootstrapWindow").is_none() {
-            return Ok(());
-        }
-        // Another node may be reading the file.
-        let new = path.with_extension("new");
-        self.write_config(&new, &document)?;
-        Ok(std::fs::rename(new, path)?)
-    }
-
     /// Admits the machines whose logs say that they wait for an admin. The caller's next attempt repeats a failure.
     fn admit_waiting(&self) {
         for (name, node) in self.nodes.iter().filter(|_| self.admits) {
@@ -326,9 +313,6 @@ impl LabCluster {
         more: &[&str],
     ) -> Result<()> {
         let node = self.node(name);
-        if node.version == DaemonVersion::Second {
-            self.remove_window(config)?;
-        }
         let plain = |program: PathBuf| match &self.machines {
             Some(machines) => machines.command(&node.host, program),
             None => node.host.command(program),

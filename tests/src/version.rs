@@ -11,8 +11,6 @@ use crate::ctl::binary;
 pub enum DaemonVersion {
     /// The first release, whose state needs `musterd migrate`.
     First,
-    /// The release 20faab8c, which does not run beside this version.
-    Second,
     /// The last release, from the history of the repository.
     Previous,
     #[default]
@@ -35,7 +33,6 @@ impl DaemonVersion {
     fn program(self, name: &str) -> Result<PathBuf> {
         let folder = match self {
             Self::First => "first",
-            Self::Second => "second",
             Self::Previous => "previous",
             Self::Current => return binary(name),
             Self::Next => "next",

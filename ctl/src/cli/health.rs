@@ -7,7 +7,6 @@ use clap::Args;
 use muster_messages::operator::{Check, HealthReply, HealthRequest};
 use muster_types::limits::MAX_MEMBERS;
 use muster_types::text::counted;
-use muster_types::wire::NOT_ASKED;
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -262,9 +261,7 @@ pub(crate) struct HealthView {
 
 impl From<HealthReply> for HealthView {
     fn from(reply: HealthReply) -> Self {
-        // Version 0.1.0 sends only the words.
-        let is_incomplete =
-            reply.incomplete || reply.checks.iter().any(|check| check.detail.contains(NOT_ASKED));
+        let is_incomplete = reply.incomplete;
         let checks: Vec<_> = reply.checks.into_iter().map(ConditionView::from).collect();
         // An empty list proves nothing, so it counts as unhealthy.
         let healthy = !checks.is_empty() && checks.iter().all(|check| check.passed);

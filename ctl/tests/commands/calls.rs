@@ -378,11 +378,11 @@ fn a_snapshot_is_complete_or_absent() {
     let output = user.run_at(&[node.address], &["etcd", "snapshot", "etcd.db"]);
     assert!(output.failure(1).contains("already exists"), "{output:?}");
 
-    // This node does not judge its snapshots, and its alarms stay unknown.
-    cluster.script(|script| script.never_answered = Some("etcd_alarms".to_owned()));
-    let output = user.run_at(&[node.address], &["etcd", "snapshot", "kept.db", "--timeout", "5s"]);
+    cluster.script(|script| script.snapshot_problem = "it has a CORRUPT alarm".to_owned());
+    let output = user.run_at(&[node.address], &["etcd", "snapshot", "kept.db", "--timeout", "2s"]);
     assert_eq!((output.code, std::fs::read(user.path("kept.db")).unwrap()), (3, whole));
 
+    cluster.script(|script| script.snapshot_problem.clear());
     cluster.script(|script| script.snapshot.truncate(3));
     let output = user.run_at(&[node.address], &["etcd", "snapshot", "other.db"]);
     assert!(output.failure(1).contains("does not match the checksum"), "{output:?}");

@@ -13,7 +13,6 @@ pub mod participant;
 mod reboot;
 pub mod reprieve;
 mod retry;
-mod skipped_release;
 mod stages;
 #[cfg(test)]
 mod test_slots;
@@ -41,7 +40,7 @@ use tracing::info;
 pub use self::job::DisruptionProgress;
 use self::job::{Attempt, Job};
 pub use self::left_releases::LeftReleases;
-use self::order::{Order, OrderKind, Switch, TrialVerdict};
+use self::order::{Order, OrderKind, Switch};
 use self::stages::Stages;
 use self::upgrade::{NodeUpgrader, TrialReadiness, UpgradeOrder};
 use crate::machine::kept_settings;
@@ -171,7 +170,6 @@ impl DisruptionExecutor {
             DisruptionProgress::Cancelled if is_forbidden => {
                 (Outcome::Failed, format!("{NOT_DISRUPTED}: {}", damaged_log::REFUSAL))
             }
-            // A leader of version 0.1.0 looks for these words.
             DisruptionProgress::Cancelled => (Outcome::Failed, NOT_DRAINED.to_owned()),
             DisruptionProgress::Failed(why) => (Outcome::Failed, why),
         };
@@ -305,8 +303,6 @@ impl DisruptionExecutor {
         orders: &UnitOrders,
         is_ready: bool,
     ) -> DisruptionProgress {
-        let skipped =
-            status.group().and_then(|group| skipped_release::refusal(&group.state(), group.me()));
         let order = UpgradeOrder {
             attempt: order.attempt,
             drain: self.drain.update(order.attempt, order.drain),
@@ -315,7 +311,7 @@ impl DisruptionExecutor {
             is_rollback: left.is_some(),
             left: left.cloned().unwrap_or_else(|| switch.release.into()),
             is_new: self.is_new(order),
-            verdict: skipped.map_or_else(|| switch.verdict.clone(), TrialVerdict::Rejected),
+            verdict: switch.verdict.clone(),
             starts_twice: switch.starts_twice,
             deadline: switch.deadline,
             stage: switch.stage,

@@ -82,8 +82,7 @@ pub(super) fn unit_problems(row: &UnitDescriptor, inputs: &HealthInputs) -> Rule
         .unless(unexamined.map(|node| format!("{} reports no unit of Kubernetes", node.name)))
 }
 
-/// Returns the reason why a unit does not serve. An older node sends only the phase. A unit that an operator has
-/// stopped is a finding too.
+/// Returns the reason why a unit does not serve. A unit that an operator has stopped is a finding too.
 fn unit_finding(node: &str, unit: &wire::Unit) -> Option<String> {
     if !unit.waiting_for.is_empty() {
         return Some(format!("{node} waits for {}", sanitize(&unit.waiting_for)));

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use muster_kubernetes::spec::RevokedClient;
 use muster_pki::leaf::{BACKDATE, NODE_LIFETIME};
-use muster_release::Version;
+use muster_state::ClusterState;
 use muster_state::feature_level::REVOCATION;
-use muster_state::{ClusterState, Member};
 use muster_types::UnixMillis;
 
 use crate::pki::kubernetes_keys::{kubelet_user, proxy_user};
@@ -15,26 +14,20 @@ use crate::pki::kubernetes_keys::{kubelet_user, proxy_user};
 /// Time after a removal in which the node's certificates may be valid. The issuer's clock may have been ahead.
 const DENIAL_TIME: Duration = NODE_LIFETIME.saturating_add(BACKDATE);
 
-/// Major and minor of the first version whose workers renew their certificates at the level [`REVOCATION`].
-const RENEWING_VERSION: (u64, u64) = (0, 2);
-
 /// Returns the clients to deny at this time. A certificate without a node's id is denied by its user, unless a member
 /// may depend on such a certificate: a successor of the same name, or any kube-proxy.
 pub(super) fn clients(state: &ClusterState, now: UnixMillis) -> Vec<RevokedClient> {
-    let has_id = |member: &Member| {
-        let version = member.version.parse::<Version>();
-        state.feature_level() >= REVOCATION
-            && version.is_some_and(|version| (version.major, version.minor) >= RENEWING_VERSION)
-    };
+    // From this level on, every node renews its certificates with its id.
+    let has_ids = state.feature_level() >= REVOCATION;
     let (mut nodes, mut users) = (Vec::new(), BTreeSet::new());
     for (node, gone) in state.removed() {
         if now.saturating_duration_since(gone.removed_at) < DENIAL_TIME {
             nodes.push(RevokedClient::Node(*node));
-            let is_unused = state.member_by_name(&gone.name).is_none_or(has_id);
+            let is_unused = has_ids || state.member_by_name(&gone.name).is_none();
             users.extend(is_unused.then(|| kubelet_user(&gone.name)));
         }
     }
-    users.extend((!nodes.is_empty() && state.members().all(has_id)).then(proxy_user));
+    users.extend((!nodes.is_empty() && has_ids).then(proxy_user));
     nodes.extend(users.into_iter().map(RevokedClient::UserWithoutNode));
     nodes
 }
@@ -48,15 +41,14 @@ mod tests {
 
     use super::*;
 
-    /// The worker 7 is removed, and the worker 8 of this version has its name.
-    fn replaced(level: u8, version: &str) -> ClusterState {
+    /// The worker 7 is removed, and the worker 8 has its name.
+    fn replaced(level: u8) -> ClusterState {
         let (mut replica, feature_level) = (TestReplica::founded(1), Some(FeatureLevel(level)));
         let own = MemberReport { feature_level, version: "0.2.0".into(), ..report(1) };
         replica.done(Command::Report(own));
         replica.run(Command::Admit(admit(7, Role::Worker)));
         replica.run(remove(7));
-        let successor =
-            AdmitMember { name: name(7), version: version.into(), ..admit(8, Role::Worker) };
+        let successor = AdmitMember { name: name(7), ..admit(8, Role::Worker) };
         replica.run(Command::Admit(successor));
         replica.state
     }
@@ -67,14 +59,13 @@ mod tests {
         let [proxy, kubelet] =
             [proxy_user(), kubelet_user(&name(7))].map(RevokedClient::UserWithoutNode);
         let denied = |state: ClusterState| clients(&state, state.now());
-        assert_eq!(denied(replaced(6, "0.2.0")), [node.clone(), proxy, kubelet]);
-        assert_eq!(denied(replaced(6, "0.1.0")), std::slice::from_ref(&node));
-        assert_eq!(denied(replaced(5, "0.2.0")), [node]);
+        assert_eq!(denied(replaced(6)), [node.clone(), proxy, kubelet]);
+        assert_eq!(denied(replaced(5)), [node]);
     }
 
     #[test]
     fn a_denial_outlasts_the_certificates_and_then_ends() {
-        let state = replaced(6, "0.2.0");
+        let state = replaced(6);
         let count = |after| clients(&state, state.now().saturating_add(after)).len();
         assert_eq!([NODE_LIFETIME, 2 * NODE_LIFETIME].map(count), [3, 0]);
     }

@@ -12,15 +12,15 @@ use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, 
 use muster_services::node::node_client::NodeClient;
 use muster_state::limits::MAX_ROLLOUT_REASON;
 use muster_state::rollout::{
-    DisruptionBlocker, NOT_DRAINED, NodeHealth, NodeProgress, Rollout, RolloutObservation,
-    RolloutPhase, obstacles_of_holder,
+    DisruptionBlocker, NodeHealth, NodeProgress, Rollout, RolloutObservation, RolloutPhase,
+    obstacles_of_holder,
 };
 use muster_state::{ClusterState, QuorumEvidence};
 use muster_types::NodeId;
 use muster_types::text::{sanitize, sanitize_within, shorten};
 use muster_units::units::etcd::client::{AlarmKind, MemberClient, RaisedEtcdAlarm};
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::disruption::participant::Participant;
 use crate::pki::etcd_clients::EtcdClients;
@@ -156,21 +156,8 @@ impl RolloutObserver {
             rejection: rejection.unwrap_or_default(),
             ..order
         };
-        let is_accepted = order.accepted;
-        let stays = async {
-            let is_done = self.order(node, order).await?.result() == Outcome::Done;
-            // An older release ignores a rejection, and is not healthy until its trial has ended.
-            Ok::<_, Status>(
-                is_done
-                    && (is_accepted
-                        || self
-                            .check_health(node, CheckHealthRequest::default())
-                            .await?
-                            .waiting_for
-                            .is_empty()),
-            )
-        };
-        matches!(timeout(NODE_TIMEOUT, stays).await, Ok(Ok(true)))
+        let reply = timeout(NODE_TIMEOUT, self.order(node, order)).await;
+        matches!(reply, Ok(Ok(reply)) if reply.result() == Outcome::Done)
     }
 
     /// Checks that a worker answers, which is all that the gate needs of it.
@@ -232,14 +219,8 @@ impl RolloutObserver {
         if node == self.group.me() {
             return Ok(self.own.recall(&order).await);
         }
-        match NodeClient::new(self.own.node.endpoint.channel(node)).recall_order(order).await {
-            // Version 0.1.0 tells the progress of an order only to the one that delivers it.
-            Err(status) if status.code() == Code::Unimplemented => {
-                let health = self.check_health(node, CheckHealthRequest::default()).await?;
-                Ok(DisruptReply { health: Some(health), ..DisruptReply::default() })
-            }
-            reply => Ok(reply?.into_inner()),
-        }
+        let mut client = NodeClient::new(self.own.node.endpoint.channel(node));
+        Ok(client.recall_order(order).await?.into_inner())
     }
 
     fn order_for(&self, state: &ClusterState, node: NodeId) -> Option<HolderOrder> {
@@ -353,8 +334,7 @@ fn read_reply(reply: DisruptReply, undrained: Option<String>, cancellation: &str
     let disrupted = match reply.result() {
         Outcome::Unspecified => None,
         Outcome::Done => Some(Ok(())),
-        // Version 0.1.0 sends only the words.
-        Outcome::Failed if reply.is_cancelled || reply.failure == NOT_DRAINED => {
+        Outcome::Failed if reply.is_cancelled => {
             Some(Err(sanitize_within(cancellation, MAX_ROLLOUT_REASON)))
         }
         Outcome::Failed => Some(Err(sanitize(&reply.failure))),

@@ -31,20 +31,10 @@ impl ConfigProgress {
     }
 }
 
-impl ConfigProblem {
-    /// Returns true for a setting that only has no effect on the node.
-    pub fn is_harmless(&self) -> bool {
-        // Version 0.1.0 sends only the words, and an exit code depends on this.
-        self.harmless || self.message.starts_with("has no effect")
-    }
-}
-
 impl NodeConfigStatus {
     /// The settings that the node could not make. It lists its outdated units among the problems too.
     pub fn failures(&self) -> impl Iterator<Item = &ConfigProblem> {
-        self.problems
-            .iter()
-            .filter(|one| !one.is_harmless() && !self.outdated_units.contains(&one.path))
+        self.problems.iter().filter(|one| !one.harmless && !self.outdated_units.contains(&one.path))
     }
 
     pub fn progress(&self, current: u64) -> ConfigProgress {

@@ -20,7 +20,6 @@ mod rollout_faults;
 mod rollouts;
 mod rotation;
 mod schedules;
-mod skipped_release;
 mod upgrades;
 mod versions;
 mod ways_back;

@@ -396,18 +396,19 @@ fn a_node_that_waited_for_its_cluster_keeps_its_identity() {
         cluster.start_all()?;
         cluster.until_complete()?;
         ensure!(fs::read(path)? == key, "it has another key");
-        assert_first_musterctl_disarms(&cluster)
+        assert_field_disarms(&cluster)
     });
 }
 
 /// Checks the field `disarm` of `EtcdAlarms`: it needs the role of `EtcdDisarm`, and is audited.
-fn assert_first_musterctl_disarms(cluster: &LabCluster) -> Result<()> {
+fn assert_field_disarms(cluster: &LabCluster) -> Result<()> {
     cluster.raise_etcd_alarm("cp-1", "NOSPACE")?;
     let file = cluster.operator.dir().join("reader.key");
     let key = cluster.run(&format!("operator keygen {}", file.display()))?.success()?;
     new(cluster, &format!("operator add guest --role reader --key {}", key.trim()))?;
     let reader = muster_pki::operator::OperatorIdentity::from_pem(&fs::read_to_string(file)?)?;
     let reader = OperatorCredentials::of(cluster)?.with_key(reader);
+    let admin = OperatorCredentials::of(cluster)?;
     let address = cluster.node("cp-1").host.address();
     inside(&cluster.operator, || async {
         let request = |disarm| muster_messages::operator::EtcdAlarmsRequest { disarm };
@@ -415,11 +416,9 @@ fn assert_first_musterctl_disarms(cluster: &LabCluster) -> Result<()> {
         let denied = client.etcd_alarms(request(true)).await.err().map(|status| status.code());
         ensure!(denied == Some(tonic::Code::PermissionDenied), "{denied:?}");
         ensure!(client.etcd_alarms(request(false)).await?.get_ref().alarms.len() == 1);
+        admin.connect(address).await?.etcd_alarms(request(true)).await?;
         Ok(())
     })?;
-    old(cluster, "etcd alarms --disarm")?;
-    old(cluster, "health")?;
-    old(cluster, &format!("etcd snapshot {}/snapshot", cluster.operator.dir().display()))?;
     ensure!(rows(&new(cluster, "etcd alarms")?["alarms"], &[])?.is_empty(), "still armed");
     cluster.until_shown("audit", "etcd-disarm-alarm")?;
     cluster.until_shown("audit", "deny-call")

@@ -126,25 +126,22 @@ impl Newer {
         api: &mut ApiClient,
         older: u64,
     ) -> Result<Option<ConfigFiles>, CallError> {
-        if let Self::Version(newer) = self
-            && let Some(marked) = fetch_compared(api, WHAT, newer, older).await?
-        {
-            return Ok(Some(files::from_messages(marked.files)));
-        }
+        let own = match self {
+            Self::Files(own) => own,
+            Self::Version(newer) => {
+                let marked = fetch_compared(api, WHAT, newer, older).await?;
+                return Ok(Some(files::from_messages(marked.files)));
+            }
+        };
         let before = match fetch(api, WHAT, older, Secrets::Shown).await {
             Err(error) if error.exit_code() == ExitCode::Refused => return Ok(None),
             before => files::from_messages(before?.files),
         };
-        let after = match self {
-            Self::Files(own) if keeps_object_file(&own) => {
-                let current =
-                    files::from_messages(fetch(api, WHAT, 0, Secrets::Shown).await?.files);
-                with_kept_file(own.clone(), &own, &current)
-            }
-            Self::Files(own) => own,
-            Self::Version(newer) => {
-                files::from_messages(fetch(api, WHAT, newer, Secrets::Shown).await?.files)
-            }
+        let after = if keeps_object_file(&own) {
+            let current = files::from_messages(fetch(api, WHAT, 0, Secrets::Shown).await?.files);
+            with_kept_file(own.clone(), &own, &current)
+        } else {
+            own
         };
         Ok(Some(redact_changes(&after, &before)))
     }

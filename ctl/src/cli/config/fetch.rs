@@ -46,30 +46,27 @@ pub(super) async fn fetch(
 ) -> Result<ConfigRevision, CallError> {
     let message =
         GetConfigRequest { version, show_secrets: secrets == Secrets::Shown, compare_with: 0 };
-    Ok(get(api, what, message).await?.0)
+    get(api, what, message).await
 }
 
-/// Fetches a redacted version in which the values that differ from version `other` are marked. `None` if the node is
-/// too old for that.
+/// Fetches a redacted version in which the values that differ from version `other` are marked.
 pub(super) async fn fetch_compared(
     api: &mut ApiClient,
     what: &'static str,
     version: u64,
     other: u64,
-) -> Result<Option<ConfigRevision>, CallError> {
+) -> Result<ConfigRevision, CallError> {
     let message = GetConfigRequest { version, show_secrets: false, compare_with: other };
-    let (revision, is_compared) = get(api, what, message).await?;
-    Ok(is_compared.then_some(revision))
+    get(api, what, message).await
 }
 
 async fn get(
     api: &mut ApiClient,
     what: &'static str,
     message: GetConfigRequest,
-) -> Result<(ConfigRevision, bool), CallError> {
+) -> Result<ConfigRevision, CallError> {
     let reply = api.get_config(what, message).await?;
-    let revision = reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))?;
-    Ok((revision, reply.is_compared))
+    reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))
 }
 
 /// Returns the name and the role of every member.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_config::{ClusterConfig, HostConfig, Manifest, removed_settings, removed_values};
+use muster_config::{ClusterConfig, HostConfig, removed_settings, removed_values};
 use muster_messages::operator::{ApplyConfigReply, ConfigChanges, ManifestLoss};
 use muster_types::text::short_list;
 use muster_types::{ConfigFiles, NodeName, Role};
@@ -30,16 +30,16 @@ pub(super) fn list(
     let old = ClusterConfig::unchecked(&before.files).with_rule(before.rule);
     let new = ClusterConfig::unchecked(after).with_rule(before.rule);
     lines.extend(of_node_files(&old, &new, nodes, reply));
-    lines.extend(manifests(reply).iter().flat_map(objects));
+    lines.extend(manifests(reply).flat_map(objects));
     lines
 }
 
 /// Returns the objects that are lost if the upload of this name is another add-on, and no earlier form of the new one.
 pub(super) fn of_other_upload(reply: &ApplyConfigReply, name: &str) -> Option<Vec<String>> {
     let setting = format!("cluster.uploadedManifests.{name}");
-    let loss = manifests(reply).into_iter().find(|loss| loss.setting == setting)?;
+    let loss = manifests(reply).find(|loss| loss.setting == setting)?;
     let is_unknown = loss.is_incomplete && loss.deleted.is_empty();
-    (loss.is_replaced || is_unknown).then(|| objects(&loss))
+    (loss.is_replaced || is_unknown).then(|| objects(loss))
 }
 
 /// Returns the fields of `node.yaml` that a change concerns on a node, each with true if it merges there.
@@ -80,18 +80,8 @@ pub(super) fn node_files(reply: &ApplyConfigReply) -> BTreeMap<String, NodeFileV
     found
 }
 
-/// An older node compares no objects, so each changed manifest may lose some.
-fn manifests(reply: &ApplyConfigReply) -> Vec<ManifestLoss> {
-    if let Some(losses) = &reply.losses {
-        return losses.manifests.clone();
-    }
-    let all = reply.changes.iter().flat_map(|group| &group.changes);
-    let changed = all.filter(|change| change.before.is_some() && Manifest::has(&change.path));
-    let mut settings: Vec<_> = changed.map(|change| change.path.clone()).collect();
-    settings.sort();
-    settings.dedup();
-    let unknown = |setting| ManifestLoss { setting, is_incomplete: true, ..Default::default() };
-    settings.into_iter().map(unknown).collect()
+fn manifests(reply: &ApplyConfigReply) -> impl Iterator<Item = &ManifestLoss> {
+    reply.losses.iter().flat_map(|losses| &losses.manifests)
 }
 
 fn objects(loss: &ManifestLoss) -> Vec<String> {
@@ -151,19 +141,19 @@ fn of_node_files(
     let known =
         losers.iter().map(|(item, nodes)| format!("{item} of node.yaml on {}", short_list(nodes)));
     let unknown = silent.iter().map(|(path, nodes)| {
-        format!("any {path} of node.yaml on {} (down, or too old to list it)", short_list(nodes))
+        format!("any {path} of node.yaml on {} (no answer)", short_list(nodes))
     });
     known.chain(unknown).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::operator::ConfigChange;
+    use muster_messages::operator::{ConfigChange, ConfigLosses};
 
     use super::*;
 
     #[test]
-    fn what_an_older_or_silent_node_cannot_list_counts_as_removed() {
+    fn what_a_node_cannot_list_counts_as_removed() {
         let change = |path: &str, before: Option<&str>| ConfigChange {
             path: path.to_owned(),
             before: before.map(str::to_owned),
@@ -176,8 +166,11 @@ mod tests {
             change("cluster.uploadedManifests.web", Some("a")),
         ];
         let changes = vec![ConfigChanges { nodes: vec!["a".to_owned()], changes }];
-        let (reply, none) =
-            (ApplyConfigReply { changes, ..Default::default() }, ConfigFiles::new());
+        let setting = "cluster.uploadedManifests.web".to_owned();
+        let manifests = vec![ManifestLoss { setting, is_incomplete: true, ..Default::default() }];
+        let losses = Some(ConfigLosses { manifests, ..Default::default() });
+        let reply = ApplyConfigReply { changes, losses, ..Default::default() };
+        let none = ConfigFiles::new();
         let stored = StoredFiles { files: none.clone(), rule: muster_config::ListRule::Replace };
         let lines = list(&stored, &none, &[("a".parse().unwrap(), Role::Worker)], &reply);
         assert!(

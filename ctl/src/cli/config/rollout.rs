@@ -31,7 +31,7 @@ pub(crate) struct Rollout {
 #[derive(Debug, thiserror::Error)]
 enum RolloutError {
     #[error(
-        "{0} has not applied the current version, or is too old to say so\n\
+        "{0} has not applied the current version\n\
          try: musterctl config status, or musterctl restart UNIT"
     )]
     Behind(String),

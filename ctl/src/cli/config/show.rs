@@ -64,11 +64,6 @@ impl Get {
             let answers = api
                 .on_each_node(what, async |api| api.effective_config(what, message).await)
                 .await?;
-            if version != 0 && answers.answers.iter().any(|(_, reply)| reply.version != version) {
-                return Err(api
-                    .invalid_reply("it is too old to show the settings of an earlier version")
-                    .into());
-            }
             let mut view = NodesView { is_one, config: None, nodes: Vec::new() };
             view.nodes.extend(answers.answers.iter().map(|(_, reply)| reply.clone().into()));
             if self.is_document {

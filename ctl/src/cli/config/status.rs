@@ -84,7 +84,7 @@ fn way_back(version: u64, context: &str) -> String {
 
 /// Removes the problems of settings that only have no effect on the node, and returns a line for each.
 pub(super) fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
-    let harmless = status.problems.extract_if(.., |one| one.is_harmless());
+    let harmless = status.problems.extract_if(.., |one| one.harmless);
     harmless.map(|one| format!("{}: {}: {}", status.node, one.path, one.message)).collect()
 }
 

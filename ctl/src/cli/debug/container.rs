@@ -21,7 +21,7 @@ use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::streams::LinePrinter;
 use crate::cli::{candidates, parse};
 use crate::client::{ApiClient, CallError};
-use crate::output::{Printer, Render, is_terminal, print_notice};
+use crate::output::{Printer, Render, is_terminal};
 
 /// Completes "cannot …".
 const WHAT: &str = "run the container";
@@ -138,10 +138,6 @@ async fn relay(
                 // A node must not take over a terminal that was not offered.
                 if request.terminal.is_some() && has_terminal {
                     (raw, printer) = (Some(RawTerminal::enter().map_err(DebugError::Input)?), None);
-                } else if request.terminal.is_some() {
-                    print_notice(
-                        "the container has no terminal: a node's musterd is too old for one",
-                    );
                 }
                 let ttl = Duration::from_millis(request.ttl_ms);
                 input = pass_input(api.clone(), session, ttl, raw.is_some()).boxed_local();

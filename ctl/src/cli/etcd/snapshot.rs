@@ -8,17 +8,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_backup::read_revision;
-use muster_messages::OperatorMethod;
-use muster_messages::operator::{
-    EtcdAlarmsRequest, EtcdSnapshotChunk, EtcdSnapshotRequest, EtcdSnapshotSource, VersionRequest,
-};
+use muster_messages::operator::{EtcdSnapshotChunk, EtcdSnapshotRequest, EtcdSnapshotSource};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::error::EtcdError;
-use crate::cli::failure::{CommandFailure, summary};
+use crate::cli::failure::CommandFailure;
 use crate::client::{ApiClient, CallError};
 use crate::files::FileError;
 use crate::files::PendingUserFile;
@@ -58,7 +55,7 @@ impl Snapshot {
         let mut write = |bytes: &[u8]| Ok(pending.write(bytes)?);
         let mut saved = save(api, false, &mut write, "nothing was written").await?;
         pending.commit()?;
-        saved.revision = read_revision(&self.file).ok().or(saved.revision);
+        saved.revision = read_revision(&self.file).unwrap_or(saved.revision);
         saved.file = self.file;
         out.show_before_verdict(&saved)?;
         Ok(saved.verdict()?)
@@ -104,47 +101,29 @@ async fn save(
     let target = if api.has_target_node() { Some(api.target_node(WHAT).await?) } else { None };
     // A node that is cut off reaches no current member, so every endpoint is asked for one first.
     let request = |only_without_problem| EtcdSnapshotRequest { only_without_problem, is_test };
-    let opened = match open(api, target.as_deref(), request(true)).await {
-        Err(CallError::NotReady { .. }) => open(api, target.as_deref(), request(false)).await,
+    let opened = match api.etcd_snapshot(WHAT, request(true)).await {
+        Err(CallError::NotReady { .. }) => api.etcd_snapshot(WHAT, request(false)).await,
         opened => opened,
     };
-    let (node, stream) = opened.map_err(|error| name_target(error, target.as_deref()))?;
-    let mut progress = ProgressDisplay::new();
-    let received = receive(api, stream, write, &node, left, &mut progress).await;
-    progress.finish();
-    let (bytes, sha256, source) = received?;
-    let (node, revision, problem) = match source {
-        Some(source) => (source.node, Some(source.revision), non_empty(source.problem)),
-        None => (node, None, problem_by_alarms(api).await),
+    let stream = opened.map_err(|error| name_target(error, target.as_deref()))?;
+    // The first chunk replaces this.
+    let mut source = EtcdSnapshotSource {
+        node: target.unwrap_or_else(|| "a member".to_owned()),
+        revision: 0,
+        problem: "the node has not said whether the data are current".to_owned(),
     };
-    Ok(Saved { node, file: PathBuf::from("standard output"), bytes, sha256, revision, problem })
-}
-
-/// Returns the stream, with the target or else the node that has taken the call.
-async fn open(
-    api: &mut ApiClient,
-    target: Option<&str>,
-    request: EtcdSnapshotRequest,
-) -> Result<(String, Streaming<EtcdSnapshotChunk>), CallError> {
-    api.call(OperatorMethod::EtcdSnapshot.idempotency(), WHAT, request, async |client, request| {
-        let node = match target {
-            Some(node) => node.to_owned(),
-            None => client.version(VersionRequest {}).await?.into_inner().node,
-        };
-        Ok(client.etcd_snapshot(request).await?.map(|stream| (node, stream)))
+    let mut progress = ProgressDisplay::new();
+    let received = receive(api, stream, write, &mut source, left, &mut progress).await;
+    progress.finish();
+    let (bytes, sha256) = received?;
+    Ok(Saved {
+        node: source.node,
+        file: PathBuf::from("standard output"),
+        bytes,
+        sha256,
+        revision: source.revision,
+        problem: non_empty(source.problem),
     })
-    .await
-}
-
-/// Judges the snapshot of a node that is too old to do so. etcd lists its alarms only with a quorum.
-async fn problem_by_alarms(api: &ApiClient) -> Option<String> {
-    let mut api = api.clone();
-    api.use_endpoint(api.endpoint().to_owned());
-    let request = EtcdAlarmsRequest::default();
-    match api.etcd_alarms("list etcd's alarms", request).await {
-        Ok(reply) => reply.alarms.first().map(|alarm| format!("etcd has a {} alarm", alarm.alarm)),
-        Err(error) => Some(format!("the member may lack writes: {}", summary(&error))),
-    }
 }
 
 /// Names the target before the endpoint that was tried last: every endpoint has asked the same etcd.
@@ -165,27 +144,35 @@ async fn receive(
     api: &ApiClient,
     mut stream: Streaming<EtcdSnapshotChunk>,
     write: &mut impl FnMut(&[u8]) -> Result<(), EtcdError>,
-    node: &str,
+    source: &mut EtcdSnapshotSource,
     left: &'static str,
     progress: &mut ProgressDisplay,
-) -> Result<(u64, String, Option<EtcdSnapshotSource>), EtcdError> {
-    let (endpoint, node) = (|| api.endpoint().to_owned(), || node.to_owned());
-    let (mut verifier, mut origin) = (ChecksumVerifier::default(), None);
+) -> Result<(u64, String), EtcdError> {
+    let endpoint = || api.endpoint().to_owned();
+    let mut verifier = ChecksumVerifier::default();
     loop {
         let bytes = verifier.bytes;
         let waited = api.timeout();
         let piece = timeout(waited, stream.message())
             .await
-            .map_err(|_| {
-                let (node, endpoint) = (node(), endpoint());
-                EtcdError::Stalled { node, endpoint, bytes, waited, left }
+            .map_err(|_| EtcdError::Stalled {
+                node: source.node.clone(),
+                endpoint: endpoint(),
+                bytes,
+                waited,
+                left,
             })?
-            .map_err(|status| {
-                let (node, endpoint, why) = (node(), endpoint(), status.message().to_owned());
-                EtcdError::Interrupted { node, endpoint, bytes, why, left }
+            .map_err(|status| EtcdError::Interrupted {
+                node: source.node.clone(),
+                endpoint: endpoint(),
+                bytes,
+                why: status.message().to_owned(),
+                left,
             })?;
-        let Some(EtcdSnapshotChunk { body, source }) = piece else { break };
-        origin = origin.or(source);
+        let Some(EtcdSnapshotChunk { body, source: stated }) = piece else { break };
+        if let Some(stated) = stated {
+            *source = stated;
+        }
         write(&body)?;
         verifier.update(&body);
         // One plain line each time the size has doubled.
@@ -193,11 +180,13 @@ async fn receive(
         progress.update_keyed("snapshot", &magnitude.to_string(), &format_size(verifier.bytes));
     }
     let bytes = verifier.bytes;
-    let hash = verifier.finish().ok_or_else(|| {
-        let (node, endpoint) = (node(), endpoint());
-        EtcdError::ChecksumMismatch { node, endpoint, bytes, left }
+    let hash = verifier.finish().ok_or_else(|| EtcdError::ChecksumMismatch {
+        node: source.node.clone(),
+        endpoint: endpoint(),
+        bytes,
+        left,
     })?;
-    Ok((bytes, hash, origin))
+    Ok((bytes, hash))
 }
 
 /// Hashes a stream whose last [`DIGEST_LEN`] bytes are the hash of the others.
@@ -239,18 +228,14 @@ struct Saved {
     file: PathBuf,
     bytes: u64,
     sha256: String,
-    revision: Option<i64>,
+    revision: i64,
     /// Reason not to rely on it.
     problem: Option<String>,
 }
 
 impl Saved {
-    fn at_revision(&self) -> String {
-        self.revision.map_or_default(|revision| format!(" at revision {revision}"))
-    }
-
     fn verdict(self) -> Result<(), EtcdError> {
-        let source = format!("{}{}", self.node, self.at_revision());
+        let source = format!("{} at revision {}", self.node, self.revision);
         let Some(problem) = self.problem else { return Ok(()) };
         Err(EtcdError::Unreliable { file: self.file, of: source, problem })
     }
@@ -259,10 +244,10 @@ impl Saved {
 impl Render for Saved {
     fn prose(&self) -> String {
         format!(
-            "Saved {} of the etcd of {}{} to {} (SHA-256 {}).",
+            "Saved {} of the etcd of {} at revision {} to {} (SHA-256 {}).",
             format_size(self.bytes),
             self.node,
-            self.at_revision(),
+            self.revision,
             self.file.display(),
             self.sha256
         )

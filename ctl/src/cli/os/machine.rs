@@ -57,7 +57,7 @@ pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
 /// Returns the description of a machine, which anybody may ask for.
 pub(super) fn describe(address: SocketAddr, timeout: Duration) -> io::Result<MachineDescription> {
     let session = MaintenanceSession::open(address, &OperatorIdentity::generate(), now(), timeout)?;
-    // A machine of 0.1.0 sends no code.
+    // A medium beside an encrypted disk has an envelope too, whatever its own state is.
     let state_code = session.envelope().map_or(session.machine().state_code, |_| StateCode::Locked);
     Ok(MachineDescription { state_code, ..session.machine().clone() })
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::{ConfigDocument, MAX_BYTES, for_workers};
+use muster_config::{ConfigDocument, MAX_BYTES};
 use muster_messages::hello::NodeRole;
-use muster_messages::operator::{Member, ReplaceNodeFileReply, ReplaceNodeFileRequest};
+use muster_messages::operator::{ReplaceNodeFileReply, ReplaceNodeFileRequest};
 use muster_poll::Poller;
 use serde::Serialize;
 
@@ -41,9 +41,6 @@ pub(crate) struct ReplaceNodeFile {
 
 /// Returns a line for each setting that the node loses with the file.
 fn removals(node: &str, plan: &ReplaceNodeFileReply) -> Vec<String> {
-    if !plan.lists_removals && !plan.is_stored {
-        return vec![format!("any setting that the file lacks on {node} (too old to list them)")];
-    }
     plan.removals.iter().map(|path| format!("{path} on {node}")).collect()
 }
 
@@ -80,32 +77,27 @@ impl ReplaceNodeFile {
         let text = files::read(&self.file, MAX_BYTES)?;
         api.select_all_by_default();
         let members = api.selected_members("replace node.yaml").await?;
-        let is_worker = |member: &Member| member.role() != NodeRole::ControlPlane;
-        if members.iter().any(is_worker) {
+        if members.iter().any(|member| member.role() != NodeRole::ControlPlane) {
             // A file with a mistake may have its secrets anywhere.
             ConfigDocument::parse_without_token(&text).map_err(|error| {
                 OsError::Config(error.in_file(&self.file.display().to_string()))
             })?;
         }
-        // A control-plane node of an older version would pass the secrets on.
-        let of_workers = for_workers(&text, None, &[]);
         let mut plans = Vec::new();
         // All check it before the first changes.
         for member in members {
-            let text = if is_worker(&member) { &of_workers } else { &text };
-            let plan = send(&mut api.about(&member.name)?, text, true).await?;
-            plans.push((member.name, text, plan));
+            let plan = send(&mut api.about(&member.name)?, &text, true).await?;
+            plans.push((member.name, plan));
         }
         if !self.dry_run && !self.yes {
-            let all: Vec<_> =
-                plans.iter().flat_map(|(node, _, plan)| removals(node, plan)).collect();
+            let all: Vec<_> = plans.iter().flat_map(|(node, plan)| removals(node, plan)).collect();
             confirm_removals(&all, "")?;
         }
-        for (node, text, plan) in plans {
+        for (node, plan) in plans {
             if !self.dry_run && !plan.is_stored {
                 let mut api = api.about(&node)?;
-                send(&mut api, text, false).await?;
-                if !is_stored(&mut api, text).await {
+                send(&mut api, &text, false).await?;
+                if !is_stored(&mut api, &text).await {
                     return Err(OsError::NotStored(node).into());
                 }
             }

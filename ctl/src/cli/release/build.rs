@@ -63,7 +63,7 @@ pub(crate) struct Build {
     /// Versions that may not be upgraded to it
     #[arg(long, value_name = "VERSION,…", value_delimiter = ',')]
     block: Vec<Version>,
-    /// Write a plain tar archive, which musterctl 0.1.0 reads too
+    /// Write a plain tar archive instead of a compressed one
     #[arg(long)]
     uncompressed: bool,
 }

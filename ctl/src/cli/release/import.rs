@@ -108,8 +108,7 @@ async fn upload(
         if !missing.remove(&number) {
             continue;
         }
-        let body = std::mem::take(&mut chunk);
-        let body = if reply.accepts_compressed { compress_chunk(body) } else { body };
+        let body = compress_chunk(std::mem::take(&mut chunk));
         sent += body.len() as u64;
         let request = UploadReleaseChunkRequest { release: release.clone(), number, body };
         let what = "send the release";

@@ -290,7 +290,7 @@ impl Start {
         }
     }
 
-    /// Refuses a rollout that would wait for a quorum for ever. A node would start it, also one of an older version.
+    /// Refuses a rollout that would wait for a quorum for ever. A node would start it.
     async fn check_quorum(
         &self,
         request: &StartRolloutRequest,

@@ -75,13 +75,11 @@ struct NodeData {
 impl From<Node> for NodeData {
     fn from(node: Node) -> Self {
         let progress = Progress::word_of(node.progress);
-        // Version 0.1.0 sends only the words.
-        let is_undrained = node.undrained || node.failure.starts_with("it was not drained");
         Self {
             name: node.name,
             progress,
             failure: non_empty(node.failure),
-            is_undrained,
+            is_undrained: node.undrained,
             since: node.since_ms,
         }
     }
@@ -267,11 +265,11 @@ impl RolloutView {
         if rollout.as_ref() != reply.rollouts.last() {
             return Self::new(rollout, Vec::new(), reply.now_ms);
         }
-        // Version 0.1.0 sends only the words.
-        let lacks_majority = reply.lacks_majority
-            || reply.waiting_for.iter().any(|why| why.ends_with("which is no majority"));
         let view = Self::new(rollout, reply.waiting_for.clone(), reply.now_ms);
-        Self { lacks_majority, ..view.with_conditions(reply.conditions.clone()) }
+        Self {
+            lacks_majority: reply.lacks_majority,
+            ..view.with_conditions(reply.conditions.clone())
+        }
     }
 
     pub(super) fn with_conditions(self, conditions: Vec<Check>) -> Self {

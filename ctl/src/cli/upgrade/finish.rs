@@ -15,9 +15,6 @@ use crate::output::{Printer, Render};
 
 const WHAT: &str = "finish the upgrade";
 
-/// The first level whose nodes know a dry run.
-const DRY_RUNS: u32 = 6;
-
 /// Time for which the restarts of the API servers are awaited, and the interval of the checks.
 const RESTART_LIMIT: Duration = Duration::from_mins(5);
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,8 +31,8 @@ pub(crate) struct Finish {
     /// Only show what changes
     #[arg(long)]
     dry_run: bool,
-    /// Accept that workers of an older version can no longer enforce the network policies
-    #[arg(long)]
+    /// Only a control plane of 0.2.0 reads it
+    #[arg(long, hide = true)]
     allow_older_workers: bool,
 }
 
@@ -73,7 +70,7 @@ impl Finish {
             next_level: None,
             changes: Vec::new(),
         };
-        if can_rise && before.newest >= DRY_RUNS {
+        if can_rise {
             view.changes = Change::all(dry_run(api, before.current).await?.changes);
         }
         if self.dry_run {
@@ -111,7 +108,7 @@ impl Finish {
         }
         out.show(&view)?;
         // With a node behind, a newer level waits and no restart does.
-        if view.feature_level >= DRY_RUNS.max(before.newest) {
+        if view.feature_level >= before.newest {
             await_restarts(api, view.feature_level, out).await?;
         }
         Ok(())

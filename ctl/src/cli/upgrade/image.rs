@@ -83,7 +83,6 @@ impl ImageOptions {
             }
             _ => {}
         }
-        preflight::check_image(&nodes, manifest)?;
         preflight::check_nodes(&nodes, &digest, manifest.size())?;
         let architecture = release.architecture().to_string();
         let upgrade = ToRelease { version: version.clone(), architecture, ..upgrade };

@@ -6,18 +6,17 @@ use std::collections::BTreeSet;
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::disruption::{Kind, Upgrade as ToRelease};
 use muster_messages::operator::{
-    EtcdStatusRequest, KubernetesNode, KubernetesStatusRequest, Member, Rollout, StartRolloutReply,
+    EtcdStatusRequest, KubernetesNode, KubernetesStatusRequest, Member, StartRolloutReply,
 };
 use muster_release::is_kubernetes_only;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
 
 use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
-use crate::cli::release::list_releases;
 use crate::cli::rollout::Start;
 use crate::cli::rollout::components::{ComponentChange, ETCD, ReleasedVersions, RunningVersions};
 use crate::client::{ApiClient, CallError};
-use crate::output::{Printer, non_empty, print_notice};
+use crate::output::{Printer, non_empty};
 
 const WHAT: &str = "plan the upgrade";
 
@@ -33,11 +32,8 @@ pub(super) async fn run_kept(
     let asked = Kind::Upgrade(ToRelease { upgrades_etcd: true, ..upgrade.clone() });
     let StartRolloutReply { rollout, programs, .. } = start.plan(asked, api).await?;
     let rollout = rollout.unwrap_or_default();
-    let released = if programs.is_empty() {
-        listed_versions(&rollout, api).await?
-    } else {
-        programs.into_iter().map(|program| (program.name, program.version.parse().ok())).collect()
-    };
+    let released =
+        programs.into_iter().map(|program| (program.name, program.version.parse().ok())).collect();
     let nodes: Vec<_> = rollout.nodes.into_iter().map(|node| node.name).collect();
     let reviewed = review((upgrade, &start), (&released, Some(&nodes)), api, out).await?;
     start.run_upgrade(reviewed, api, out).await
@@ -70,26 +66,6 @@ pub(super) async fn review(
         upgrade.upgrades_etcd = true;
     }
     Ok((Kind::Upgrade(upgrade), changes))
-}
-
-/// Returns what an older node tells about a release. Every packaged release has Kubernetes and etcd.
-async fn listed_versions(
-    plan: &Rollout,
-    api: &mut ApiClient,
-) -> Result<ReleasedVersions, CallError> {
-    let version = match plan.disruption.as_ref().and_then(|disruption| disruption.kind.as_ref()) {
-        Some(Kind::Upgrade(upgrade)) => upgrade.version.as_str(),
-        _ => "",
-    };
-    print_notice(
-        "warning: this node is too old to name the etcd and the runtime of a release; `upgrade --image FILE` does",
-    );
-    let mut released = ReleasedVersions::from([("musterd".to_owned(), version.parse().ok())]);
-    let listed = list_releases(api).await?.releases.into_iter().find(|one| one.version == version);
-    if let Some(kubernetes) = listed.and_then(|release| release.kubernetes.parse().ok()) {
-        released.extend([(KUBELET.to_owned(), Some(kubernetes)), (ETCD.to_owned(), None)]);
-    }
-    Ok(released)
 }
 
 /// Asks for the versions on these members. An upgrade may be the repair of what does not answer. Takes the programs

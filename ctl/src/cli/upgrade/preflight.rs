@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_messages::operator::disruption::Kind;
 use muster_messages::operator::rollout::Phase;
 use muster_messages::operator::{NodeStatusReply, Rollout};
-use muster_release::{Architecture, Digest, ReleaseManifest};
+use muster_release::{Architecture, Digest};
 
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::output::format_size;
@@ -40,11 +40,6 @@ pub(super) enum PreflightError {
          try: correct that, and repeat the command; `musterctl release list` shows all nodes"
     )]
     NotFetched { node: String, problem: String },
-    #[error(
-        "{0} runs Muster 0.1.0, which needs Kubernetes beside the image\n\
-         try: build this one release with `deploy/os/build.sh --copy-kubernetes`"
-    )]
-    NeedsCopy(String),
 }
 
 impl CommandError for PreflightError {
@@ -75,17 +70,6 @@ pub(super) fn check_architecture(
 ) -> Result<(), PreflightError> {
     let other = nodes.filter(|nodes| *nodes != release);
     other.map_or(Ok(()), |nodes| Err(PreflightError::OtherRelease { release, nodes }))
-}
-
-/// Refuses a node that cannot read a release whose Kubernetes is only in its image.
-pub(super) fn check_image(
-    nodes: &[NodeStatusReply],
-    release: &ReleaseManifest,
-) -> Result<(), PreflightError> {
-    let is_in_image =
-        release.kubernetes.is_some() && !release.has_program(muster_types::kubernetes::KUBELET);
-    let old = nodes.iter().find(|node| is_in_image && node.version.starts_with("0.1."));
-    old.map_or(Ok(()), |node| Err(PreflightError::NeedsCopy(node.name.clone())))
 }
 
 /// Refuses a node that cannot store a release of this size, or cannot switch to it.

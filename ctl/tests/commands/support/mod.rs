@@ -52,6 +52,8 @@ pub(crate) struct MockBehaviour {
     pub(crate) etcd_unreachable: Option<String>,
     /// Pieces that `etcd snapshot` streams.
     pub(crate) snapshot: Vec<Vec<u8>>,
+    /// Reason not to rely on the snapshot; empty for none.
+    pub(crate) snapshot_problem: String,
     pub(crate) feature_levels: FeatureLevels,
 }
 

@@ -122,7 +122,9 @@ impl Operator for ScriptedOperator {
             assert_eq!(confirmed, Some(levels.current), "no question was asked");
             return Err(Status::failed_precondition("feature level 2 needs a newer musterd"));
         }
-        levels.current = levels.newest;
+        if !request.get_ref().dry_run {
+            levels.current = levels.newest;
+        }
         Ok(Response::new(wire::FinishUpgradeReply {
             feature_levels: Some(levels.clone()),
             ..Default::default()
@@ -178,12 +180,12 @@ impl Operator for ScriptedOperator {
             ..Check::default()
         };
         let mut checks = vec![check("raft", true, "3 of 3"), check("etcd", passed, &moving)];
-        if timeout_of(request.metadata().as_ref())
-            < self.0.script.lock().unwrap().min_health_timeout
-        {
+        let incomplete = timeout_of(request.metadata().as_ref())
+            < self.0.script.lock().unwrap().min_health_timeout;
+        if incomplete {
             checks.push(check("members", false, &format!("2 members: {NOT_ASKED}")));
         }
-        Ok(Response::new(HealthReply { checks, ..HealthReply::default() }))
+        Ok(Response::new(HealthReply { checks, incomplete, ..HealthReply::default() }))
     }
 
     async fn remove_node(
@@ -319,8 +321,19 @@ impl Operator for ScriptedOperator {
         request: Request<wire::EtcdSnapshotRequest>,
     ) -> Reply<BoxStream<EtcdSnapshotChunk>> {
         self.record_call("etcd_snapshot", &request).await?;
-        let pieces = self.0.script.lock().unwrap().snapshot.clone();
-        let pieces = pieces.into_iter().map(|body| Ok(EtcdSnapshotChunk { body, source: None }));
+        let script = self.0.script.lock().unwrap().clone();
+        if !script.snapshot_problem.is_empty() && request.get_ref().only_without_problem {
+            return Err(Status::unavailable(script.snapshot_problem));
+        }
+        let mut source = Some(wire::EtcdSnapshotSource {
+            node: "cp-1".to_owned(),
+            revision: 7,
+            problem: script.snapshot_problem,
+        });
+        let pieces = script
+            .snapshot
+            .into_iter()
+            .map(move |body| Ok(EtcdSnapshotChunk { body, source: source.take() }));
         Ok(Response::new(Box::pin(tokio_stream::iter(pieces))))
     }
 
