@@ -90,6 +90,11 @@ check_replacement() {
   on n2 'cd /usr/local; cp bin/musterd next && echo >>next && mv next bin/musterd
     printf "#!/bin/sh\necho containerd 1.6.20\n" >next && chmod 755 next && mv next lib/muster/containerd'
   refused n2 78 'containerd from 2.' 'musterd install --config node.yaml --replace-binaries'
+
+  # A running node must not skip a version. The process keeps its file while a script states the old version.
+  on n2 'cd /opt/muster-node/bin; mv musterd kept && printf "#!/bin/sh\necho musterd 0.1.0\n" >musterd && chmod 755 musterd'
+  refused n2 78 'upgrade all nodes to 0.2.0' 'musterd install --config node.yaml --replace-binaries'
+  on n2 'cd /opt/muster-node/bin; mv kept musterd'
 }
 
 check_purge() {

@@ -1,7 +1,6 @@
 //! `musterd install` and `musterd uninstall`: the node as a systemd service.
 
 mod binaries;
-mod downgrade;
 mod firewall;
 mod ownership;
 mod pod_data;
@@ -12,6 +11,7 @@ mod sysctls;
 mod systemd;
 mod teardown;
 mod units;
+mod versions;
 
 pub use self::firewall::firewall;
 pub use self::setup::install;

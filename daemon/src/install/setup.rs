@@ -9,13 +9,13 @@ use muster_types::Role;
 use muster_types::error::chain;
 
 use super::binaries::{NODE_PREFIX, PackageBinaries};
-use super::downgrade;
 use super::ownership::{self, STATE_DIR_FILE};
 use super::progress;
 use super::staging::StagedChanges;
 use super::sysctls::{NodeSysctls, SYSCTL_FILE};
 use super::systemd::{InstallLock, SERVICE, ServiceState, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE, UnitSettings};
+use super::versions;
 use crate::config::worker_file::{SOURCE_FILE, scrub_copy, without_secrets};
 use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::machine::state_dir::StateDir;
@@ -57,7 +57,10 @@ pub fn install(
     let binaries = new_binaries(is_member && !options.replace_binaries, say)?;
     check_prefix(binaries.as_ref())?;
     if let Some(binaries) = binaries.as_ref().filter(|_| is_member) {
-        downgrade::check(binaries, &checked)?;
+        if is_running {
+            versions::check_running(binaries, &checked)?;
+        }
+        versions::check_not_older(binaries, &checked)?;
     }
     checked.log_warnings();
     if args.check {

@@ -1,4 +1,4 @@
-//! The table of upstream's rules for the versions of Kubernetes, etcd and containerd. Pure.
+//! The table of rules for the versions of Muster, and upstream's rules for Kubernetes, etcd and containerd. Pure.
 
 use std::ops::RangeInclusive;
 
@@ -9,6 +9,9 @@ use crate::ProgramVersion;
 const fn v(major: u32, minor: u32, patch: u32) -> ProgramVersion {
     ProgramVersion { major, minor, patch }
 }
+
+/// The oldest version of Muster whose nodes may run beside those of this one.
+pub const OLDEST_PEER: ProgramVersion = v(0, 2, 0);
 
 /// The patch version that all members need before the next minor version. 3.4 has none.
 /// Source: the upgrade guides for 3.6 and 3.7 in <https://github.com/etcd-io/website>.

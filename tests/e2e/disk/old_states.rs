@@ -3,6 +3,8 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_messages::operator::disruption::{Kind, Upgrade};
+use muster_messages::operator::{Disruption, RolloutOptions, StartRolloutRequest};
 use muster_pki::operator::OperatorIdentity;
 use muster_state::feature_level::SUPPORTED;
 use muster_tests::ctl::{binary, output_of};
@@ -10,6 +12,7 @@ use muster_tests::lab::inside;
 use muster_tests::old_states::{self, recorded, rows};
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{LabCluster, eventually, scenario};
+use muster_types::VERSION;
 use serde_json::Value;
 
 /// Commands, each with the list in its JSON and the fields that the state holds. The first release has the first five.
@@ -108,4 +111,64 @@ fn the_state_of_every_release_opens_whole_and_stays_so_at_the_newest_level() -> 
         });
     }
     Ok(())
+}
+
+/// The worker stays stopped, so the cluster has its last report: that of the real 0.1.0.
+#[test]
+fn an_upgrade_beside_a_node_of_0_1_0_is_refused_before_it_changes_anything() {
+    scenario("skipped-version", |lab| {
+        let mut cluster = old_states::unpack(lab, &old_states::plan(), old_states::RELEASE_0_1)?;
+        cluster.start("cp-1")?;
+        let list = |cluster: &LabCluster, name: &str, fields: &[&str]| {
+            let line = format!("{name} list -o json");
+            let reply = eventually(&line, || cluster.run(&line)?.json())?;
+            rows(&reply[format!("{name}s")], fields)
+        };
+        let releases = list(&cluster, "release", &["digest"])?;
+
+        let key = cluster.operator.dir().join("next.key").display().to_string();
+        let directory = cluster.operator.dir().join("next").display().to_string();
+        let public = cluster.run(&format!("release keygen {key}"))?.success()?;
+        let patch = format!(r#"{{"cluster":{{"releases":{{"keys":["{}"]}}}}}}"#, public.trim());
+        eventually("the key", || {
+            cluster.run(&format!("config patch --yes -p {patch}"))?.success()
+        })?;
+        cluster
+            .write_hook("next/musterd", &format!("exec {} \"$@\"", binary("musterd")?.display()))?;
+        let built = cluster
+            .run(&format!("release build {directory} {directory}.release -o json"))?
+            .json()?;
+        // The nodes of 0.1.0 refuse a rollout by this field, whichever client asks.
+        ensure!(built["upgradeFrom"] == "0.2.0", "{built}");
+
+        let upgrade =
+            format!("upgrade --image {directory}.release --sign-with {key} -n cp-1 --allow-outage");
+        let refused = cluster.run(&upgrade)?;
+        let names_way = refused.err.contains("worker-1 (0.1.0") && refused.err.contains("0.2.0");
+        ensure!(refused.code == Some(1) && names_way, "{refused:?}");
+        ensure!(list(&cluster, "release", &["digest"])? == releases, "the release was imported");
+
+        // A client without that check can import the release, and the cluster then refuses the rollout.
+        cluster.run(&format!("release sign {directory}.release --key {key}"))?.success()?;
+        cluster.run(&format!("release import {directory}.release"))?.success()?;
+        let admin = OperatorCredentials::of(&cluster)?;
+        let address = cluster.node("cp-1").host.address();
+        inside(&cluster.operator, || async {
+            let upgrade = Upgrade { version: VERSION.to_owned(), ..Upgrade::default() };
+            let disruption = Some(Disruption { kind: Some(Kind::Upgrade(upgrade)) });
+            let options = Some(RolloutOptions {
+                deadline_ms: 60_000,
+                allow_outage: true,
+                ..Default::default()
+            });
+            let request =
+                StartRolloutRequest { nonce: 1, disruption, options, ..Default::default() };
+            let refusal = admin.connect(address).await?.start_rollout(request).await.err();
+            let refusal = refusal.context("the rollout has started")?;
+            ensure!(refusal.message().contains("at least 0.2.0"), "{refusal:?}");
+            Ok(())
+        })?;
+        ensure!(list(&cluster, "rollout", &["id"])?.is_empty(), "a rollout exists");
+        Ok(())
+    });
 }

@@ -53,6 +53,7 @@ impl ImageOptions {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
+        preflight::check_versions(&api.list_members().await?.members)?;
         let key = match self.sign_with {
             None if self.sign => Some(api.context().release_key()?),
             key => key,

@@ -11,6 +11,7 @@ use muster_messages::operator::{
 use muster_release::is_kubernetes_only;
 use muster_types::kubernetes::{CONTAINERD, KUBELET};
 
+use super::preflight;
 use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
 use crate::cli::rollout::Start;
@@ -29,6 +30,7 @@ pub(super) async fn run_kept(
     api: &mut ApiClient,
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
+    preflight::check_versions(&api.list_members().await?.members)?;
     let asked = Kind::Upgrade(ToRelease { upgrades_etcd: true, ..upgrade.clone() });
     let StartRolloutReply { rollout, programs, .. } = start.plan(asked, api).await?;
     let rollout = rollout.unwrap_or_default();

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use muster_messages::operator::disruption::Kind;
 use muster_messages::operator::rollout::Phase;
-use muster_messages::operator::{NodeStatusReply, Rollout};
-use muster_release::{Architecture, Digest};
+use muster_messages::operator::{Member, NodeStatusReply, Rollout};
+use muster_release::version_rules::OLDEST_PEER;
+use muster_release::{Architecture, Digest, ProgramVersion};
+use muster_types::text::short_list;
 
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::output::format_size;
@@ -40,12 +42,29 @@ pub(super) enum PreflightError {
          try: correct that, and repeat the command; `musterctl release list` shows all nodes"
     )]
     NotFetched { node: String, problem: String },
+    #[error(
+        "this version of Muster needs {OLDEST_PEER} or later on every node, and {} cannot run beside it; nothing was changed\n\
+         try: first upgrade all nodes to {OLDEST_PEER}, with the musterctl of that version; remove those that are gone",
+        short_list(.0)
+    )]
+    TooOld(Vec<String>),
 }
 
 impl CommandError for PreflightError {
     fn exit_code(&self) -> ExitCode {
         ExitCode::Failed
     }
+}
+
+/// Refuses a cluster with a member that is too old for this version, also one that is down or not selected.
+pub(super) fn check_versions(members: &[Member]) -> Result<(), PreflightError> {
+    let mut too_old = Vec::new();
+    for Member { name, version, .. } in members {
+        if version.parse().is_ok_and(|version: ProgramVersion| version < OLDEST_PEER) {
+            too_old.push(format!("{name} ({version})"));
+        }
+    }
+    if too_old.is_empty() { Ok(()) } else { Err(PreflightError::TooOld(too_old)) }
 }
 
 /// Returns the one architecture of the nodes.
