@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl_checks::time_after;
+use muster_tests::healing::{set_grace_period, until_replaced};
 use muster_tests::lab::Lab;
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
+use muster_types::DEFAULT_PORT;
 use serde_json::Value;
 
 /// Starts machines that have `machine.type: auto`, for a control plane of three.
@@ -169,5 +172,57 @@ fn a_standby_replaces_a_leader_that_is_cut_off_and_that_returns_as_a_worker() {
         }
         ensure!(cluster.run("health")?.success()?.contains("no standby is left"));
         Ok(())
+    });
+}
+
+/// Lets the other voters reach only this one, so that no other can have a majority. etcd is not disturbed.
+fn force_leader(lab: &Lab, cluster: &LabCluster, voters: &[String], name: &str) -> Result<()> {
+    lab.heal()?;
+    let others: Vec<_> = voters.iter().filter(|voter| *voter != name).collect();
+    let port = format!("udp dport {DEFAULT_PORT}");
+    for from in &others {
+        for to in others.iter().filter(|to| *to != from) {
+            lab.block_port(&cluster.node(from).host, &cluster.node(to).host, &port)?;
+        }
+    }
+    eventually(&format!("{name} to lead"), || {
+        let members = cluster.ctl_at(name, &["members", "-o", "json"])?.json()?;
+        ensure!(members["leader"] == name, "{members}");
+        Ok(())
+    })
+}
+
+/// The bug: a leader that lost the lead during its probe kept its timers. In its next term it demoted the silent node
+/// at once.
+#[test]
+fn a_standby_waits_for_a_new_grace_period_when_a_former_leader_leads_again() {
+    const GRACE_PERIOD: Duration = Duration::from_secs(20);
+    scenario("healing-terms", |lab| {
+        // With five voters, the lead can move without the leader and the silent node.
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(5).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        eventually("the standby", || cluster.run("node standby worker-1")?.success())?;
+        // No leader may replace the node before the last term, however slow this machine is.
+        set_grace_period(&cluster, Duration::from_hours(1))?;
+        let first = eventually("a leader", || leader(&cluster.members()?))?;
+        let mut living = cluster.names();
+        living.retain(|name| name.starts_with("cp-") && *name != first);
+        let silent = living.pop().context("no follower")?;
+        let second = living[0].clone();
+        living.push(first.clone());
+
+        // A frozen etcd lets each probe of the leader last until its time limit.
+        cluster.node(&silent).host.freeze()?;
+        cluster.until_event("healing")?;
+        force_leader(lab, &cluster, &living, &second)?;
+        // After this, a timer of the first term would have run out.
+        std::thread::sleep(GRACE_PERIOD);
+
+        let earliest = time_after(GRACE_PERIOD);
+        force_leader(lab, &cluster, &living, &first)?;
+        lab.heal()?;
+        set_grace_period(&cluster, GRACE_PERIOD)?;
+        until_replaced(&cluster, &silent, "worker-1", &earliest)
     });
 }
