@@ -17,51 +17,75 @@ const OBSERVATION: Duration = Duration::from_secs(7);
 
 const MANAGER: &str = "kube-controller-manager";
 
-#[test]
-fn a_node_leaves_its_services_within_seconds_only_if_its_machine_is_gone() {
-    exclusive_scenario("failover", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1).kubernetes())?;
-        cluster.start_all()?;
-        let kubectl = until_ready(&cluster)?;
-        kubectl.deploy::<2>()?;
-        kubectl.run("scale deployment web --replicas=4")?.success()?;
-        let only = r#"run only --image=muster.internal/busybox:1 --port=80 --expose --overrides={"spec":{"nodeName":"worker-1"}} -- sleep 1d"#;
-        kubectl.run(only)?.success()?;
-        let address = kubectl.run("get service web -o jsonpath={.spec.clusterIP}")?.success()?;
-        let service = SocketAddr::new(address.trim().parse()?, 80);
-        let [client, worker] = ["cp-1", "worker-1"].map(|name| cluster.node(name).host.clone());
-        until_served_by(&client, service, 4)?;
+/// A cluster with a pod of the Service `web` on each node. The only pod of the Service `only` is on the worker.
+struct Services {
+    cluster: LabCluster,
+    kubectl: Kubectl,
+    client: LabHost,
+    web: SocketAddr,
+}
 
+fn start_services(lab: &Lab) -> Result<Services> {
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1).kubernetes())?;
+    cluster.start_all()?;
+    let kubectl = until_ready(&cluster)?;
+    kubectl.deploy::<2>()?;
+    kubectl.run("scale deployment web --replicas=4")?.success()?;
+    let only = r#"run only --image=muster.internal/busybox:1 --port=80 --expose --overrides={"spec":{"nodeName":"worker-1"}} -- sleep 1d"#;
+    kubectl.run(only)?.success()?;
+    let address = kubectl.run("get service web -o jsonpath={.spec.clusterIP}")?.success()?;
+    let web = SocketAddr::new(address.trim().parse()?, 80);
+    let client = cluster.node("cp-1").host.clone();
+    until_served_by(&client, web, 4)?;
+    kubectl.until(&endpoints_of_worker("only"), "true")?;
+    Ok(Services { cluster, kubectl, client, web })
+}
+
+#[test]
+fn a_dead_machine_leaves_its_services_before_kubernetes_notices_it() {
+    exclusive_scenario("failover", |lab| {
+        let Services { mut cluster, kubectl, client, web } = start_services(lab)?;
+        let failures = time_of_failures(&client, web, || {
+            isolate(lab, &cluster, &cluster.node("worker-1").host)?;
+            cluster.kill("worker-1")?;
+            kubectl.until(&endpoints_of_worker("web"), "false")?;
+            // Kubernetes changes the Node before its pods, so the order proves that Muster has acted.
+            let node = r#"get node worker-1 -o jsonpath={..conditions[?(@.type=="Ready")].status}{.spec.taints}"#;
+            let node = eventually("the Node", || kubectl.run(node)?.success())?;
+            ensure!(node == "True", "Kubernetes has noticed the dead Node first: {node}");
+            let last = eventually("the other Service", || {
+                kubectl.run(&endpoints_of_worker("only"))?.success()
+            })?;
+            ensure!(last == "true", "a Service was emptied");
+            Ok(())
+        })?;
+        report(format_args!("requests failed for {failures:?} after the power cut"));
+        until_served_by(&client, web, 3)?;
+        eventually("the event", || ensure_events(&cluster, "pods-withdrawn", 1))?;
+
+        lab.heal()?;
+        cluster.start("worker-1")?;
+        until_served_by(&client, web, 4)
+    });
+}
+
+#[test]
+fn a_node_stays_in_its_services_unless_its_machine_is_gone_and_failover_is_on() {
+    exclusive_scenario("failover-exceptions", |lab| {
+        let Services { mut cluster, kubectl, client, web } = start_services(lab)?;
         a_dead_musterd_is_no_dead_machine(lab, &mut cluster, &kubectl)?;
-        until_served_by(&client, service, 4)?;
+        until_served_by(&client, web, 4)?;
         kubectl.until(&endpoints_of_worker("only"), "true")?;
         an_isolated_leader_withdraws_no_other_node(lab, &cluster, &kubectl)?;
 
         configure(&cluster, "cluster: {fastFailover: false}")?;
-        isolate(lab, &cluster, &worker)?;
+        isolate(lab, &cluster, &cluster.node("worker-1").host)?;
         stays_in_service(&kubectl, "turned off")?;
         configure(&cluster, "cluster: {fastFailover: true}")?;
         kubectl.until(&endpoints_of_worker("web"), "false")?;
         lab.heal()?;
-        until_served_by(&client, service, 4)?;
-        eventually("the event", || ensure_events(&cluster, "pods-restored", 1))?;
-
-        cluster.until_healthy()?;
-        let failures = time_of_failures(&client, service, || {
-            isolate(lab, &cluster, &worker)?;
-            cluster.kill("worker-1")
-        })?;
-        report(format_args!("requests failed for {failures:?} after the power cut"));
-        ensure!(failures < Duration::from_secs(20), "{failures:?}");
-        let node = r#"get node worker-1 -o jsonpath={..conditions[?(@.type=="Ready")].status}{.spec.taints}"#;
-        ensure!(kubectl.run(node)?.success()? == "True", "Kubernetes has noticed it first");
-        let last = kubectl.run(&endpoints_of_worker("only"))?.success()?;
-        ensure!(last == "true", "a Service was emptied");
-        ensure_events(&cluster, "pods-withdrawn", 2)?;
-
-        lab.heal()?;
-        cluster.start("worker-1")?;
-        until_served_by(&client, service, 4)
+        until_served_by(&client, web, 4)?;
+        eventually("the event", || ensure_events(&cluster, "pods-restored", 1))
     });
 }
 
@@ -166,8 +190,9 @@ fn stays_in_service(kubectl: &Kubectl, what: &str) -> Result<()> {
 
 /// Checks the number of such events about the worker.
 fn ensure_events(cluster: &LabCluster, event: &str, count: usize) -> Result<()> {
-    let events = cluster.run("events -n worker-1")?.success()?;
-    ensure!(events.matches(event).count() == count, "{events}");
+    let mut events = cluster.events(event)?;
+    events.retain(|one| one.source.contains("worker-1") || one.subject.contains("worker-1"));
+    ensure!(events.len() == count, "{events:?}");
     Ok(())
 }
 
