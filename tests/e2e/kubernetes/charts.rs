@@ -5,8 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::lab::LabProcess;
 use muster_tests::machines::{in_workspace, prepared};
-use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, exclusive_scenario};
+use muster_tests::{ClusterPlan, Lab, LabCluster, LabHost, eventually, exclusive_scenario};
 use serde_json::{Value, json};
 
 use super::images::serve_registry;
@@ -17,33 +18,60 @@ use super::registries::with_password;
 const SECRET: &str = "hunter2-of-the-chart";
 const GREETING: &str = "get configmap web -n shop -o jsonpath={.data.greeting}";
 
+/// A cluster that has installed the charts of its first configuration.
+struct Installed {
+    cluster: LabCluster,
+    kubectl: Kubectl,
+    server: LabHost,
+    _repository: LabProcess,
+}
+
+fn install(lab: &Lab, control_planes: u8) -> Result<Installed> {
+    let server = lab.host("charts")?;
+    let directory = lab.dir().join("cluster");
+    write_directory(&server, &directory)?;
+    let mut serve = server.command("busybox");
+    serve.args(["httpd", "-f", "-h"]).arg(server.dir());
+    let repository = server.spawn(serve, "repository")?;
+    let options = ["--from", &directory.display().to_string()];
+    let plan = ClusterPlan::of(control_planes).kubernetes();
+    let mut cluster = LabCluster::plan_with(lab, &plan, &options)?;
+    cluster.start_all()?;
+    eventually("the first contact", || cluster.run("kubeconfig")?.success())?;
+    let kubectl = until_ready(&cluster)?;
+    kubectl.until(GREETING, "first")?;
+    eventually("the releases", || {
+        let listed = releases(&cluster)?;
+        ensure!(listed == ["network deployed", "web deployed"], "{listed:?}");
+        Ok(())
+    })?;
+    Ok(Installed { cluster, kubectl, server, _repository: repository })
+}
+
 #[test]
 fn a_directory_gives_a_cluster_its_pod_network_and_its_charts() {
     exclusive_scenario("kubernetes-charts", |lab| {
-        let (server, directory) = (lab.host("charts")?, lab.dir().join("cluster"));
-        write_directory(&server, &directory)?;
-        let mut serve = server.command("busybox");
-        serve.args(["httpd", "-f", "-h"]).arg(server.dir());
-        let _repository = server.spawn(serve, "repository")?;
-        let options = ["--from", &directory.display().to_string()];
-        let mut cluster = LabCluster::plan_with(lab, &ClusterPlan::of(3).kubernetes(), &options)?;
-        cluster.start_all()?;
-        eventually("the first contact", || cluster.run("kubeconfig")?.success())?;
-        let kubectl = until_ready(&cluster)?;
-        kubectl.until(GREETING, "first")?;
+        let Installed { cluster, kubectl, .. } = &install(lab, 1)?;
         kubectl.until("get job web-hook -n shop -o jsonpath={.status.succeeded}", "1")?;
         kubectl.until("get deployment web -n shop -o jsonpath={.status.readyReplicas}", "1")?;
         kubectl.until("get configmap plain -o name", "configmap/plain")?;
-        ensure!(releases(&cluster)? == ["network deployed", "web deployed"]);
+        let directory = lab.dir().join("cluster");
         let again = cluster.run(&format!("config diff -f {}", directory.display()))?;
         ensure!(again.code == Some(0), "the directory is not the configuration: {again:?}");
 
-        a_value_is_changed_and_taken_back(&cluster, &kubectl)?;
-        a_failure_has_its_reason_and_leaves_the_release(&cluster, &kubectl)?;
-        health_sends_packets_through_that_network(&cluster)?;
-        a_chart_comes_from_a_private_registry(&cluster, &kubectl, &server)?;
-        only_a_confirmed_request_uninstalls(&cluster, &kubectl)?;
-        another_leader_finishes_an_upgrade(&mut cluster, &kubectl)
+        a_value_is_changed_and_taken_back(cluster, kubectl)?;
+        a_failure_has_its_reason_and_leaves_the_release(cluster, kubectl)
+    });
+}
+
+#[test]
+fn charts_come_from_a_registry_leave_on_request_and_outlive_their_leader() {
+    exclusive_scenario("kubernetes-charts-three", |lab| {
+        let Installed { cluster, kubectl, server, .. } = &mut install(lab, 3)?;
+        health_sends_packets_through_that_network(cluster)?;
+        a_chart_comes_from_a_private_registry(cluster, kubectl, server)?;
+        only_a_confirmed_request_uninstalls(cluster, kubectl)?;
+        another_leader_finishes_an_upgrade(cluster, kubectl)
     });
 }
 
@@ -92,9 +120,9 @@ fn patch(cluster: &LabCluster, charts: &Value, options: &[&str]) -> Result<Comma
 
 fn a_value_is_changed_and_taken_back(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
     patch(cluster, &json!({"web": {"values": {"greeting": "second"}}}), &["--wait"])?.success()?;
-    ensure!(kubectl.run(GREETING)?.success()? == "second");
+    ensure!(kubectl.run(GREETING)?.success()? == "second", "`--wait` has ended before the upgrade");
     cluster.run("config rollback 2 --wait")?.success()?;
-    ensure!(kubectl.run(GREETING)?.success()? == "first");
+    ensure!(kubectl.run(GREETING)?.success()? == "first", "`--wait` has ended before the rollback");
     let untouched = "get secrets -n network -l owner=helm -o jsonpath={..labels.version}";
     ensure!(kubectl.run(untouched)?.success()? == "1", "Helm has run for another chart");
     Ok(())
@@ -104,27 +132,34 @@ fn a_failure_has_its_reason_and_leaves_the_release(
     cluster: &LabCluster,
     kubectl: &Kubectl,
 ) -> Result<()> {
+    let revealed = cluster.run("config get --show-secrets")?.success()?;
+    ensure!(revealed.contains(SECRET), "the searches below could not find the secret");
+    // Each reason is a part of the chart or of the change, which Helm quotes.
     for (change, reason) in [
         (json!({"values": {"greeting": "unwelcome"}}), "is no password for this chart"),
         (json!({"version": "9.9.9"}), "9.9.9"),
-        (json!({"repository": "http://127.0.0.1:1"}), "connection refused"),
+        (json!({"repository": "http://127.0.0.1:1"}), "127.0.0.1:1"),
     ] {
-        let failed = patch(cluster, &json!({"web": change}), &["--wait"])?;
-        ensure!(failed.code == Some(1) && failed.err.contains(reason), "{failed:?}");
-        let mut shown = failed.out + &failed.err;
-        for line in [
-            "config status",
-            "config get",
-            "config diff",
-            "health",
-            "logs musterd -n all --tail all",
+        let error = patch(cluster, &json!({"web": change}), &["--wait"])?.failure(1)?;
+        ensure!(error.contains(reason) && !error.contains(SECRET), "{error}");
+        eventually("the reason in the status", || {
+            let status = cluster.run("config status -o json")?.json()?;
+            let node = &status["nodes"][0];
+            ensure!(node["state"] == "problems", "{status}");
+            ensure!(node["problems"].to_string().contains(reason), "{status}");
+            Ok(())
+        })?;
+        for (line, codes) in [
+            ("config status", [0].as_slice()),
+            ("config get", &[0]),
+            ("config diff", &[2]),
+            ("health", &[0, 3]),
+            ("logs musterd -n all --tail all", &[0]),
         ] {
-            shown += &cluster.run(line)?.out;
+            cluster.ensure_hidden(SECRET, line, codes)?;
         }
-        ensure!(!shown.contains(SECRET), "{shown}");
-        ensure!(
-            kubectl.run(GREETING)?.success()? == "first" && releases(cluster)?[1] == "web deployed"
-        );
+        ensure!(kubectl.run(GREETING)?.success()? == "first", "a failed change has had an effect");
+        ensure!(releases(cluster)? == ["network deployed", "web deployed"]);
     }
     cluster.run("config rollback 2 --wait")?.success().map(drop)
 }
@@ -168,11 +203,12 @@ fn only_a_confirmed_request_uninstalls(cluster: &LabCluster, kubectl: &Kubectl) 
     let backup = cluster.operator.dir().join("backup.db").display().to_string();
     patch(cluster, &json!({"other": null}), &["--yes", "--wait"])?.success()?;
     let request = json!({"other": {"namespace": "shop", "uninstall": true}});
-    let asked = patch(cluster, &request, &[])?;
-    ensure!(asked.code != Some(0) && asked.err.contains("shop/other"), "{asked:?}");
+    let asked = patch(cluster, &request, &[])?.failure(2)?;
+    ensure!(asked.contains("shop/other"), "{asked}");
     kubectl.run("get configmap other -n shop")?.success()?;
     patch(cluster, &request, &["--yes", "--wait"])?.success()?;
-    kubectl.run("get configmap other -n shop")?.failure(1)?;
+    let left = kubectl.run("get configmap other -n shop --ignore-not-found")?.success()?;
+    ensure!(left.is_empty(), "{left}");
     cluster.run(&format!("etcd snapshot {backup}"))?.success()?;
     ensure!(
         cluster.run(&format!("etcd restore {backup} --dry-run"))?.failure(1)?.contains("uninstall")
