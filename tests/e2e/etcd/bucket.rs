@@ -1,13 +1,15 @@
 //! Scheduled snapshots in an S3 bucket of `weed`, and the restore from there.
 
 use std::fs;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
+use muster_tests::ctl_checks::time_after;
 use muster_tests::lab::LabProcess;
 use muster_tests::machines::in_workspace;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const SECRET: &str = "the-secret-of-the-bucket";
 
@@ -35,10 +37,29 @@ fn start_s3(cluster: &LabCluster) -> Result<LabProcess> {
     Ok(server)
 }
 
-fn patch(cluster: &LabCluster, snapshots: &serde_json::Value) -> Result<()> {
+fn patch(cluster: &LabCluster, snapshots: &Value) -> Result<()> {
     let patch = json!({"cluster": {"etcd": {"snapshots": snapshots}}}).to_string();
     eventually("the patch", || {
         cluster.ctl(&["config", "patch", "-p", &patch, "--yes"])?.success().map(drop)
+    })
+}
+
+/// Returns the times of the snapshots that the node takes for uploaded.
+fn uploaded(cluster: &LabCluster) -> Result<Vec<String>> {
+    let listed = cluster.run("etcd snapshots -o json")?.json()?;
+    let snapshots = listed["snapshots"].as_array().context("no list of snapshots")?;
+    let uploaded = snapshots.iter().filter(|one| one["uploaded"] == true);
+    uploaded.map(|one| Ok(one["time"].as_str().context("no time")?.to_owned())).collect()
+}
+
+/// Writes the key `kept`, and waits for the upload of a later snapshot.
+fn back_up(cluster: &LabCluster, value: &str) -> Result<()> {
+    cluster.etcd_put("kept", value)?;
+    let written = time_after(Duration::ZERO);
+    eventually("an upload", || {
+        let times = uploaded(cluster)?;
+        ensure!(times.iter().any(|time| *time > written), "none of {times:?} is after {written}");
+        Ok(())
     })
 }
 
@@ -49,7 +70,6 @@ fn snapshots_reach_a_bucket_encrypted_and_one_command_restores_the_newest() {
         cluster.start_all()?;
         let _server = start_s3(&cluster)?;
         cluster.until_healthy()?;
-        cluster.etcd_put("kept", "hunter2")?;
         let recipient =
             shell(&cluster, "age-keygen -o key; age-keygen -o other; age-keygen -y key")?;
         let s3 = json!({
@@ -57,34 +77,49 @@ fn snapshots_reach_a_bucket_encrypted_and_one_command_restores_the_newest() {
             "accessKeyId": "nodes", "secretAccessKey": "wrong", "recipients": [recipient.trim()],
         });
         patch(&cluster, &json!({"interval": "5s", "s3": s3}))?;
-        cluster.until_shown("health", "cannot upload a snapshot to s3://backups/etcd")?;
+        eventually("the refused upload in `health`", || {
+            let check = cluster.health_check("etcd-snapshot-schedule")?;
+            ensure!(check.result == "warning", "{check:?}");
+            ensure!(check.detail.contains("s3://backups/etcd"), "{check:?}");
+            Ok(())
+        })?;
+        ensure!(uploaded(&cluster)?.is_empty(), "a refused upload counts as done");
+
         patch(&cluster, &json!({"s3": {"secretAccessKey": SECRET}}))?;
-        cluster.until_shown("etcd snapshots -o json", "\"uploaded\": true")?;
+        back_up(&cluster, "an older value")?;
+        back_up(&cluster, "hunter2")?;
         patch(&cluster, &json!({"interval": "off"}))?;
-        for line in ["config show", "config show -n cp-1", "config history", "logs musterd -n cp-1"]
-        {
-            let output = cluster.run(line)?;
-            ensure!(!output.out.contains(SECRET) && !output.err.contains(SECRET), "{line}");
+        cluster.until_health_check("etcd-snapshot-schedule", "ok")?;
+        let revealed = cluster.run("config get --show-secrets")?.success()?;
+        ensure!(revealed.contains(SECRET), "the searches below could not find the secret");
+        for line in [
+            "config get",
+            "config get -n cp-1",
+            "config history",
+            "logs musterd -n cp-1 --tail all",
+        ] {
+            cluster.ensure_hidden(SECRET, line, &[0])?;
         }
         let stock = "key=$(s3 'http://127.0.0.1:8333/backups?list-type=2' | grep -Po '<Key>\\K[^<]+' | tail -n 1)
-            s3 -o sealed \"http://127.0.0.1:8333/backups/$key\"; age -d -i key sealed | zstd -d | grep -c hunter2";
+            s3 -o sealed \"http://127.0.0.1:8333/backups/$key\"
+            age -d -i key -o opened.zst sealed; zstd -d opened.zst; grep -c hunter2 opened";
         shell(&cluster, stock)?;
 
+        // With this, the bucket has the only copies.
+        fs::remove_dir_all(cluster.node("cp-1").host.dir().join("state/snapshots"))?;
         cluster.etcd_put("kept", "lost")?;
         let restore = |key: &str| {
             let key = cluster.operator.dir().join(key);
             cluster
                 .run(&format!("etcd restore s3://backups/etcd --yes --identity {}", key.display()))
         };
-        ensure!(restore("other")?.code == Some(1) && cluster.etcd_get("kept")?.contains("lost"));
+        restore("other")?.failure(1)?;
+        ensure!(cluster.etcd_get("kept")? == "lost", "a refused restore has changed etcd");
         restore("key")?.success()?;
-        eventually("the value of the backup", || {
-            ensure!(cluster.etcd_get("kept")?.contains("hunter2"));
-            Ok(())
-        })?;
+        let restored = eventually("a read", || cluster.etcd_get("kept"))?;
+        ensure!(restored == "hunter2", "etcd has {restored:?}, and not the newest backup");
         // The newest upload of all may be that of a new, empty cluster.
         shell(&cluster, "s3 -X PUT http://127.0.0.1:8333/backups/etcd/new/1.db.zst.age")?;
-        ensure!(restore("key")?.code == Some(2));
-        Ok(())
+        restore("key")?.failure(2).map(drop)
     });
 }
