@@ -1,16 +1,27 @@
-//! Which MusterConfig objects a cluster follows, and what it says when it cannot. The demo of a self-managing cluster
-//! has the changes themselves.
+//! A cluster that follows its MusterConfig object and heals, which objects it follows, and what it says when it cannot.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl::output_of;
+use muster_tests::ctl_checks::time_after;
+use muster_tests::healing::{set_grace_period, until_replaced};
+use muster_tests::metrics::METRICS_PORT;
 use muster_tests::releases::write_program;
-use muster_tests::{ClusterPlan, Lab, LabCluster, eventually, exclusive_scenario, scenario};
+use muster_tests::{
+    ClusterPlan, Lab, LabCluster, LabHost, eventually, exclusive_scenario, scenario,
+};
 use serde_json::{Value, json};
 
 use super::kubectl::{Kubectl, until_ready};
+use super::machine::shell;
 
 const REASON: &str = "get musterconfig cluster -o jsonpath={.status.conditions[0].reason}";
+
+const STANDBY: &str = "worker-1";
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
+const SECRET: &str = "hunter2-of-the-object";
 
 fn plan(lab: &Lab) -> Result<LabCluster> {
     LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())
@@ -35,18 +46,198 @@ fn muster_config(spec: &Value) -> Value {
     json!({"apiVersion": "muster.internal/v1alpha1", "kind": "MusterConfig", "metadata": {"name": "cluster"}, "spec": spec})
 }
 
-fn has_label(cluster: &LabCluster) -> Result<bool> {
-    Ok(cluster.run("config get")?.success()?.contains("the-backup"))
+#[test]
+fn a_cluster_follows_its_object_before_and_after_a_standby_replaces_its_leader() {
+    exclusive_scenario("gitops-healing", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1).kubernetes())?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        // The standby's endpoint finds the API servers that are left after the power cut.
+        let kubectl = Kubectl::new(&cluster, &["--embed"])?.on(&cluster.node(STANDBY).host);
+        let container =
+            json!({"name": "a", "image": "muster.internal/busybox:1", "command": ["sleep", "1d"]});
+        let pod = json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "stays"},
+            "spec": {"nodeName": STANDBY, "containers": [container]},
+        });
+        apply(&cluster, &kubectl, &pod)?;
+
+        a_refused_definition_is_shown_until_it_is_accepted(&cluster, &kubectl)?;
+        a_secret_reaches_each_machine_and_stays_hidden(&cluster, &kubectl)?;
+        kubectl.until("get pod stays -o jsonpath={.status.phase}", "Running")?;
+        the_standby_replaces_the_leader(&mut cluster)?;
+
+        let mut spec = spec_with_secret();
+        spec["settings"]["machine"]["kubelet"] = json!({"extraConfig": {"maxPods": 150}});
+        apply(&cluster, &kubectl, &muster_config(&spec))?;
+        until_applied(&kubectl, 2)?;
+        kubectl.until("get nodes -o jsonpath={..capacity.pods}", "150 150 150 150")?;
+        let labelled = format!(
+            "get nodes -l node-role.kubernetes.io/control-plane --field-selector=metadata.name={STANDBY} -o name"
+        );
+        kubectl.until(&labelled, &format!("node/{STANDBY}"))?;
+        kubectl.until("get pod stays -o jsonpath={.status.phase}/{..restartCount}", "Running/0")
+    });
 }
 
-/// Returns the warnings of `health` about the object, as JSON.
-fn warnings(cluster: &LabCluster) -> Result<String> {
-    let health: Value = serde_json::from_str(&cluster.run("health -o json")?.out)?;
-    let checks = health["checks"].as_array().context("no checks")?.iter();
-    let of_object = checks.filter(|check| {
-        check["id"].as_str().is_some_and(|id| ["gitops", "kubernetes-watches"].contains(&id))
+fn a_refused_definition_is_shown_until_it_is_accepted(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    const WEBHOOK: &str = "frozen.lab.example";
+    const FAILING: &str = r#"muster_controller_failing{controller="gitops"}"#;
+    refuse_definitions(cluster, kubectl, WEBHOOK)?;
+    patch(cluster, &format!("machine: {{metrics: {{listen: {METRICS_PORT}}}}}"))?;
+    switch_on(cluster)?;
+    // A slow machine may elect another leader between these questions.
+    let leader = eventually("the failing controller", || {
+        let check = cluster.health_check("controllers")?;
+        ensure!(check.result == "warning" && check.detail.contains(WEBHOOK), "{check:?}");
+        let leader = leader(cluster)?;
+        ensure!(check.nodes.contains(&leader), "{check:?}");
+        ensure!(cluster.metric(&leader, FAILING)? > 0.0, "the metric does not show it");
+        let controller = controller_in_bundle(cluster, &leader, "gitops")?;
+        let error = controller["lastError"].as_str().unwrap_or_default();
+        ensure!(error.contains(WEBHOOK), "the debug bundle has {controller}");
+        Ok(leader)
+    })?;
+
+    let delete = "delete validatingwebhookconfiguration frozen --ignore-not-found";
+    eventually("the webhook's deletion", || kubectl.run(delete)?.success())?;
+    eventually("the definition", || kubectl.run("get musterconfigs")?.success())?;
+    cluster.until_health_check("controllers", "ok")?;
+    eventually("the end of the failure in the metrics", || {
+        ensure!(cluster.metric(&leader, FAILING)? < 1.0);
+        Ok(())
+    })
+}
+
+/// Adds a webhook for new definitions that nothing serves, and waits until each API server refuses them.
+fn refuse_definitions(cluster: &LabCluster, kubectl: &Kubectl, name: &str) -> Result<()> {
+    let webhook = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "metadata": {"name": "frozen"},
+        "webhooks": [{
+            "name": name, "sideEffects": "None", "admissionReviewVersions": ["v1"],
+            "clientConfig": {"service": {"namespace": "default", "name": "absent"}},
+            "rules": [{"apiGroups": ["apiextensions.k8s.io"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["*"]}],
+        }],
     });
-    Ok(of_object.filter(|check| check["warning"] == true).map(Value::to_string).collect())
+    apply(cluster, kubectl, &webhook)?;
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "probes.lab.example"},
+        "spec": {"group": "lab.example", "scope": "Cluster", "names": {"plural": "probes", "kind": "Probe"}, "versions": [version]},
+    });
+    let file = cluster.operator.dir().join("definition.json");
+    fs::write(&file, definition.to_string())?;
+    let create = format!("create --validate=false --dry-run=server -f {}", file.display());
+    for node in ["cp-1", "cp-2", "cp-3"] {
+        let server = format!("--server=https://{}:6443", cluster.node(node).host.address());
+        eventually("the webhook", || {
+            let refusal = kubectl.with(&server).run(&create)?.failure(1)?;
+            ensure!(refusal.contains(name), "{refusal}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the status of a node's controller from a new debug bundle.
+fn controller_in_bundle(cluster: &LabCluster, node: &str, name: &str) -> Result<Value> {
+    let directory = tempfile::tempdir()?;
+    let bundle = directory.path().join("bundle.tar.gz");
+    cluster.run(&format!("debug bundle {}", bundle.display()))?.success()?;
+    let mut tar = cluster.operator.client("tar");
+    tar.arg("-xzOf").arg(bundle).args([
+        "--wildcards",
+        "--no-wildcards-match-slash",
+        "*/status.json",
+    ]);
+    let status = output_of(&mut tar)?.json()?;
+    let nodes = status["nodes"].as_array().context("no nodes")?;
+    let node = nodes.iter().find(|one| one["name"] == node).context("the node is missing")?;
+    let controllers = node["controllers"].as_array().context("no controllers")?;
+    controllers.iter().find(|one| one["name"] == name).cloned().context("no such controller")
+}
+
+fn spec_with_secret() -> Value {
+    let content = json!({"secretKeyRef": {"name": "lab", "key": "password"}});
+    let file = json!({"path": "/etc/lab-password", "content": content, "permissions": "0600"});
+    json!({"settings": {"machine": {"files": [file]}}, "rollout": {"settle": "1s", "canaryTime": "1s"}})
+}
+
+fn until_applied(kubectl: &Kubectl, generation: u32) -> Result<()> {
+    let line = format!("{REASON}/{{.status.observedGeneration}}");
+    kubectl.until(&line, &format!("Applied/{generation}"))
+}
+
+fn a_secret_reaches_each_machine_and_stays_hidden(
+    cluster: &LabCluster,
+    kubectl: &Kubectl,
+) -> Result<()> {
+    let secret = json!({
+        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "lab", "namespace": "muster-system"},
+        "stringData": {"password": SECRET},
+    });
+    apply(cluster, kubectl, &secret)?;
+    apply(cluster, kubectl, &muster_config(&spec_with_secret()))?;
+    until_applied(kubectl, 1)?;
+    for (name, node) in &cluster.nodes {
+        // The trial does not wait for a node that has not answered at its beginning.
+        let content =
+            eventually("the file", || shell(&node.host, "cat /etc/lab-password")?.success())?;
+        ensure!(content == SECRET, "{name} has {content:?}");
+    }
+    let revealed = cluster.run("config get --show-secrets")?.success()?;
+    ensure!(revealed.contains(SECRET), "the searches below could not find the secret");
+    for line in ["config get", "events --tail all", "logs musterd -n all --tail all"] {
+        cluster.ensure_hidden(SECRET, line, &[0])?;
+    }
+    Ok(())
+}
+
+/// Cuts the leader's power. When it returns, it must be a worker without keys and data.
+fn the_standby_replaces_the_leader(cluster: &mut LabCluster) -> Result<()> {
+    eventually("the standby", || cluster.run(&format!("node standby {STANDBY}"))?.success())?;
+    set_grace_period(cluster, GRACE_PERIOD)?;
+    let lost = eventually("a leader", || leader(cluster))?;
+    let host = cluster.node(&lost).host.clone();
+    let state = host.dir().join("state").display().to_string();
+    let private =
+        ["/run/muster/kube-apiserver".to_owned(), format!("{state}/raft"), format!("{state}/etcd")];
+    for directory in &private {
+        let files = eventually("a list of files", || files_in(&host, directory))?;
+        ensure!(!files.is_empty(), "a control-plane node has nothing in {directory}");
+    }
+
+    let earliest = time_after(GRACE_PERIOD);
+    cluster.kill(&lost)?;
+    until_replaced(cluster, &lost, STANDBY, &earliest)?;
+
+    cluster.start(&lost)?;
+    cluster.until_healthy()?;
+    for directory in &private {
+        eventually("the erasure", || {
+            let files = files_in(&host, directory)?;
+            ensure!(files.is_empty(), "{files}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn files_in(host: &LabHost, directory: &str) -> Result<String> {
+    shell(host, &format!("[ ! -e {directory} ] || find {directory}/ -type f"))?.success()
+}
+
+fn leader(cluster: &LabCluster) -> Result<String> {
+    Ok(cluster.members()?["leader"].as_str().context("there is no leader")?.to_owned())
+}
+
+fn has_label(cluster: &LabCluster) -> Result<bool> {
+    Ok(cluster.run("config get")?.success()?.contains("the-backup"))
 }
 
 fn waits_for_resume(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
@@ -55,7 +246,7 @@ fn waits_for_resume(cluster: &LabCluster, kubectl: &Kubectl) -> Result<()> {
         is_decided.then_some(()).context("none yet")
     })?;
     ensure!(!has_label(cluster)?, "the machines follow the other cluster's object");
-    ensure!(warnings(cluster)?.contains("config resume"), "health does not tell");
+    cluster.until_health_check("gitops", "warning")?;
     cluster.run("config resume")?.success()?;
     kubectl.until("get node cp-1 -o jsonpath={.metadata.labels.from}", "the-backup")
 }
@@ -134,34 +325,12 @@ fn until_imported(cluster: &LabCluster, version: &str) -> Result<()> {
 }
 
 #[test]
-fn an_obstacle_is_shown_and_the_leader_goes_on_once_it_has_gone() {
-    exclusive_scenario("gitops-obstacles", |lab| {
+fn a_release_of_an_untrusted_key_is_imported_once_the_key_is_trusted() {
+    exclusive_scenario("gitops-releases", |lab| {
         let mut cluster = plan(lab)?;
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
-        // Nothing serves this webhook, so the API server refuses every definition.
-        let webhook = json!({
-            "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
-            "metadata": {"name": "frozen"},
-            "webhooks": [{
-                "name": "frozen.lab.example", "sideEffects": "None", "admissionReviewVersions": ["v1"],
-                "clientConfig": {"service": {"namespace": "default", "name": "absent"}},
-                "rules": [{"apiGroups": ["apiextensions.k8s.io"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["*"]}],
-            }],
-        });
-        apply(&cluster, &kubectl, &webhook)?;
         switch_on(&cluster)?;
-        eventually("the cause in `health`", || {
-            let shown = warnings(&cluster)?;
-            ensure!(shown.contains("frozen.lab.example"), "{shown}");
-            Ok(())
-        })?;
-        kubectl.run("delete validatingwebhookconfiguration frozen")?.success()?;
-        eventually("the end of the warning", || {
-            let shown = warnings(&cluster)?;
-            ensure!(shown.is_empty(), "{shown}");
-            kubectl.run("get musterconfigs")?.success()
-        })?;
 
         let (home, file) = (cluster.operator.dir(), cluster.operator.dir().join("registry.yaml"));
         let storage = json!({"filesystem": {"rootdirectory": home.join("registry")}});
