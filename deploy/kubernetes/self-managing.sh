@@ -92,7 +92,9 @@ show kubectl wait --for=condition=Ready --timeout=5m musterconfig/cluster
 await is 150 pod_limits
 pid_of() { musterctl cluster show -o json | jq -r --arg name "$1" '.nodes[] | select(.name == $name) | .process.pid // .pid'; }
 [[ $(<"/proc/$(pid_of "$standby")/root/etc/demo-password") == open-sesame ]] || fail 'the Secret has not reached the machine'
-! musterctl config get | grep open-sesame || fail 'the Secret is readable'
+settings=$(musterctl config get)
+[[ $settings == */etc/demo-password* ]] || fail 'the configuration lacks the file'
+[[ $settings != *open-sesame* ]] || fail 'the Secret is readable'
 
 say 'a setting with which kubelet cannot start stops at the canary, and is taken back'
 deadline=40s apply '{maxPods: 160, systemReserved: {memory: 1000Ti}}'
@@ -119,6 +121,18 @@ show kubectl wait --for=condition=Ready --timeout=10m musterconfig/cluster
 is "$good" jq -r '[.members[].release] | unique | join(" ")' <(musterctl members -o json) || fail 'a node lacks the release'
 
 dead=$(members '.raft.role == "leader"')
+# Prints those directories of the control plane's keys and data in which that machine has files.
+private_directories() {
+  local root directory files
+  root=/proc/$(pid_of "$dead")/root
+  [[ -d $root/run/muster ]] || return
+  for directory in "$root/run/muster/kube-apiserver" "$cluster/$dead"/state/{raft,etcd}; do
+    [[ -e $directory ]] || continue
+    files=$(find "$directory/" -type f -print -quit) || return
+    [[ -z $files ]] || printf '%s ' "${directory##*/}"
+  done
+}
+is 'kube-apiserver raft etcd ' private_directories || fail "the keys of $dead are not where they are expected"
 say "a power cut of $dead: after the grace period, $standby takes its place"
 kill -9 "$(pid_of "$dead")"
 await is "$standby" members ".name == \"$standby\" and .raft.voter and .etcd == \"voter\""
@@ -130,8 +144,8 @@ say "$dead gets its power back, and is a worker"
 musterctl cluster start
 show musterctl health --wait --timeout 5m
 is "$dead" members '.role == "worker"' || fail "$dead is no worker"
-[[ -z $(find "/proc/$(pid_of "$dead")/root/run/muster/kube-apiserver" "$cluster/$dead"/state/{raft,etcd} -type f 2>/dev/null) ]] ||
-  fail "$dead still has keys"
+left=$(private_directories) || fail "cannot read the files of $dead"
+[[ -z $left ]] || fail "$dead still has keys in: $left"
 is 'Running 0' kubectl get pod stays -o 'jsonpath={.status.phase} {.status.containerStatuses[0].restartCount}' ||
   fail 'a pod has restarted'
 show musterctl events --tail 20
