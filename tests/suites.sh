@@ -32,6 +32,11 @@ tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients l
   "$(e2e kubernetes) - $(e2e kubernetes upgrade::)"
 tests kubernetes-upgrade serial 'lab two_minors' 'four nodes, from one Kubernetes minor to the next' \
   "$(e2e kubernetes upgrade::)"
+tests headlines serial 'lab kubernetes s3' 'a selection: failover, a chart, GitOps with healing, a backup to S3' \
+  "$(e2e kubernetes failover::a_dead_machine_)" \
+  "$(e2e kubernetes charts::a_directory_)" \
+  "$(e2e kubernetes gitops::a_cluster_follows_)" \
+  "$(e2e etcd bucket::snapshots_reach_)"
 script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
 script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
@@ -95,7 +100,7 @@ tests unit last 'lab shells all_targets' 'unit, model and in-process tests' \
 # What tests/run.sh runs without arguments.
 groups[gate]='lint structure demo demo-kubernetes smoke coverage unit'
 # Parts of other suites. `--all` leaves them out.
-selections=(smoke promises)
+selections=(smoke promises headlines)
 # The scripts in tests/ that neither a suite nor soak.sh has to run.
 not_tests=(advisories bench check common mirror other-versions python-client record-state run soak suites unit vm)
 # The scripts in tests/os that are no parts.
