@@ -114,11 +114,7 @@ impl<'a> Workspace<'a> {
             }
             Some(source @ ChartSource::Registry { .. }) if access.login.is_some() => {
                 let pair = BASE64.encode(format!("{username}:{password}").as_bytes());
-                // Docker's file has this key for its hub.
-                let host = source
-                    .host()
-                    .filter(|host| !host.ends_with("docker.io"))
-                    .unwrap_or("https://index.docker.io/v1/");
+                let host = login_key(source.host().unwrap_or_default());
                 let logins =
                     json!({"auths": {host: {"auth": pair, "identitytoken": identity_token}}});
                 files.push(("registries.json", logins.to_string().into()));
@@ -211,5 +207,29 @@ impl<'a> Workspace<'a> {
 impl Drop for Workspace<'_> {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.directory).ok();
+    }
+}
+
+/// Returns the key of a registry in Docker's file of logins. Docker Hub has one key for all its names.
+fn login_key(host: &str) -> &str {
+    match host {
+        "docker.io" | "index.docker.io" | "registry-1.docker.io" => "https://index.docker.io/v1/",
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bug: the login for `mydocker.io` was filed under Docker Hub, so its own registry got none.
+    #[test]
+    fn only_the_login_for_docker_hub_has_the_key_of_docker_hub() {
+        for hub in ["docker.io", "index.docker.io", "registry-1.docker.io"] {
+            assert_eq!(login_key(hub), "https://index.docker.io/v1/");
+        }
+        for other in ["mydocker.io", "charts.mydocker.io", "registry.example.com:5000"] {
+            assert_eq!(login_key(other), other);
+        }
     }
 }
