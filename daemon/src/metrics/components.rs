@@ -6,14 +6,11 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper::{Request, header};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt as _, Limited};
+use muster_http::{Body, root_cause};
 use muster_kubernetes::units::{UNITS_WITH_LOCAL_METRICS, read_metrics};
 use muster_types::ETCD_CLIENT_PORT;
 use muster_units::units::etcd;
-use tokio::task::JoinSet;
 
 use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
@@ -66,14 +63,12 @@ impl ComponentMetrics {
         let tls =
             self.etcd.lock().unwrap_or_else(PoisonError::into_inner).tls(&state, clock::now())?;
         drop(state);
-        let (mut sender, connection) =
-            handshake(TokioIo::new(tls.connect_http1(address).await?)).await?;
-        let _driver = JoinSet::from_iter([connection]);
-        let request = Request::get("/metrics").header(header::HOST, address.to_string());
-        let reply = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let request =
+            muster_http::client(tls.for_http1())?.get(format!("https://{address}/metrics"));
+        let reply = request.send().await.map_err(root_cause)?;
         if !reply.status().is_success() {
             return Err(format!("it answers {}", reply.status()).into());
         }
-        Ok(Limited::new(reply.into_body(), MAX_ETCD_REPLY).collect().await?.to_bytes())
+        Ok(Limited::new(Body::from(reply), MAX_ETCD_REPLY).collect().await?.to_bytes())
     }
 }

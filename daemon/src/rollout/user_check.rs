@@ -4,16 +4,13 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper::http::uri::Scheme;
-use hyper::{Request, StatusCode, Uri, header};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::http::uri::{Authority, Scheme};
+use hyper::{StatusCode, Uri, header};
+use muster_http::{Body, root_cause};
 use muster_state::rollout::EXEC_CHECK;
 use muster_types::gate::{GATE_CHECK, Gate};
 use muster_types::text::{sanitize, sanitize_within};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::machine::hooks::HookProgram;
@@ -41,11 +38,9 @@ pub enum UserCheckPhase {
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error("it cannot be reached")]
-    Connect(#[source] io::Error),
-    #[error("its URL cannot be asked about this node")]
-    Url(#[from] hyper::http::Error),
+    Connect(#[from] io::Error),
     #[error("its answer is not HTTP")]
-    Http(#[from] hyper::Error),
+    Http(#[source] io::Error),
     #[error("it answered {status}: {text}")]
     Refused { status: StatusCode, text: String },
     #[error("it did not answer within {} s", TIMEOUT.as_secs())]
@@ -120,32 +115,26 @@ pub async fn run(
 }
 
 async fn ask(url: &Uri, node: &str, when: &str) -> Result<(), CheckError> {
-    let host = url.host().unwrap_or_default();
-    let address = (host.trim_matches(['[', ']']), url.port_u16().unwrap_or(80));
-    let stream = TcpStream::connect(address).await.map_err(CheckError::Connect)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let authority = url.authority().map_or("", Authority::as_str);
     let query = url.query().map_or_else(String::new, |query| format!("{query}&"));
-    let request = Request::get(format!("{}?{query}node={node}&when={when}", url.path()))
-        .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
-        .header(header::USER_AGENT, concat!("musterd/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())?;
-    let answer = async {
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
-        if status.is_success() {
-            return Ok(());
+    let request = muster_http::plain_client()?
+        .get(format!("http://{authority}{}?{query}node={node}&when={when}", url.path()))
+        .header(header::USER_AGENT, concat!("musterd/", env!("CARGO_PKG_VERSION")));
+    let answer = match request.send().await {
+        Ok(answer) => answer,
+        Err(error) if error.is_connect() || error.is_builder() => {
+            return Err(root_cause(error).into());
         }
-        let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
-        let body = body.map_or_default(http_body_util::Collected::to_bytes);
-        let text = sanitize_within(String::from_utf8_lossy(&body).trim(), MAX_REASON);
-        Err(CheckError::Refused { status, text })
+        Err(error) => return Err(CheckError::Http(root_cause(error))),
     };
-    tokio::pin!(answer);
-    // The connection makes progress only while it is polled. It may end before the answer is read.
-    tokio::select! {
-        answer = &mut answer => answer,
-        _ = connection => answer.await,
+    let status = answer.status();
+    if status.is_success() {
+        return Ok(());
     }
+    let body = Limited::new(Body::from(answer), MAX_ANSWER).collect().await;
+    let body = body.map_or_default(http_body_util::Collected::to_bytes);
+    let text = sanitize_within(String::from_utf8_lossy(&body).trim(), MAX_REASON);
+    Err(CheckError::Refused { status, text })
 }
 
 #[cfg(test)]

@@ -1,23 +1,15 @@
 //! Requests to Kubernetes' API, as kubectl will make them.
 
 use std::error::Error;
-use std::sync::Arc;
 
-use http_body_util::BodyExt as _;
-use hyper::client::conn::http1;
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use muster_http::{Client, Method, StatusCode, root_cause};
 use muster_messages::operator::KubeconfigReply;
 use muster_pki::bundle::TrustBundle;
 use muster_pki::leaf::KeyPair;
 use muster_types::UnixMillis;
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::clock::now;
 
@@ -26,8 +18,9 @@ const PROBED_PATH: &str = "/api/v1/namespaces/default";
 
 /// The API at one URL, for the holder of one certificate. Each request has its own connection.
 pub(in crate::cli) struct KubernetesApi {
-    url: Uri,
-    tls: TlsConnector,
+    /// It has no slash at its end.
+    server: String,
+    client: Client,
 }
 
 impl KubernetesApi {
@@ -48,7 +41,10 @@ impl KubernetesApi {
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(TrustBundle::from_pem(&reply.authority_pem)?.roots())
                 .with_client_auth_cert(chain.collect::<Result<_, _>>()?, key)?;
-        Ok(Self { url: server.parse()?, tls: TlsConnector::from(Arc::new(config)) })
+        Ok(Self {
+            server: server.trim_end_matches('/').to_owned(),
+            client: muster_http::client(config)?,
+        })
     }
 
     /// Succeeds if the API serves the holder of the certificate.
@@ -66,19 +62,9 @@ impl KubernetesApi {
         path: &str,
         body: String,
     ) -> Result<(StatusCode, Vec<u8>), Box<dyn Error>> {
-        let authority = self.url.authority().ok_or("its URL has no host")?;
-        let host = authority.host().trim_matches(['[', ']']);
-        let socket = TcpStream::connect((host, self.url.port_u16().unwrap_or(443))).await?;
-        let stream = self.tls.connect(ServerName::try_from(host.to_owned())?, socket).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(connection);
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("{}{path}", self.url.path().trim_end_matches('/')))
-            .header(HOST, authority.as_str())
-            .header(CONTENT_TYPE, "application/json");
-        let (head, body) = sender.send_request(request.body(body)?).await?.into_parts();
-        Ok((head.status, body.collect().await?.to_bytes().into()))
+        let request = self.client.request(method, format!("{}{path}", self.server));
+        let request = request.header("content-type", "application/json").body(body);
+        let reply = request.send().await.map_err(root_cause)?;
+        Ok((reply.status(), reply.bytes().await.map_err(root_cause)?.into()))
     }
 }

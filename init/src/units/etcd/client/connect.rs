@@ -73,11 +73,11 @@ impl EtcdTls {
         TlsConnector::from(Arc::clone(&self.0)).connect(name, tcp).await
     }
 
-    /// Connects for HTTP/1.1, in which etcd serves its metrics.
-    pub async fn connect_http1(&self, to: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
+    /// Returns the configuration for HTTP/1.1, in which etcd serves its metrics.
+    pub fn for_http1(&self) -> ClientConfig {
         let mut config = ClientConfig::clone(&self.0);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Self(Arc::new(config)).connect(to).await
+        config
     }
 
     /// Returns whether a TLS server answers at this address. A rejection is an answer too.
