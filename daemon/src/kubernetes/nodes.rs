@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use muster_config::{ClusterConfig, NodeTaint, is_kubernetes_label};
-use muster_kubernetes::api::node_extras::{NodeExtras, Taint};
+use muster_kubernetes::api::node_extras::NodeExtras;
 use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH, shortage};
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{
     ApiError, KubernetesApiClient, WriteVerb, conditions, drain, pod_security, rbac,
 };
+use muster_kubernetes_objects::{Node, Taint};
 use muster_pki::authority::AuthorityKind::{FrontProxy, Kubernetes};
 use muster_state::feature_level::POD_CONFINEMENT;
 use muster_state::rollout::Disruption;
@@ -22,7 +23,7 @@ use muster_state::{ClusterState, Member};
 use muster_transport::limits::RateLimiter;
 use muster_types::error::chain;
 use muster_types::{NodeId, NodeName, UnixMillis};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -117,7 +118,7 @@ fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> Desire
         .labels
         .extend(member.is_control_plane().then(|| (CONTROL_PLANE.to_owned(), String::new())));
     let taints = settings.kubernetes.taints.into_iter();
-    let taints = taints.map(|(key, NodeTaint { value, effect })| Taint { key, value, effect });
+    let taints = taints.map(|(key, NodeTaint { value, effect })| Taint::new(&key, &value, effect));
     // The usual taint of the control plane has a record of its own.
     let (usual, taints): (Vec<_>, _) =
         taints.partition(|taint| taint.key == CONTROL_PLANE && taint.effect == "NoSchedule");
@@ -144,8 +145,8 @@ async fn keep_rights(
     pod_security::exempt_restored(client).await.and(granted)
 }
 
-fn name_of(node: &Value) -> Option<NodeName> {
-    node["metadata"]["name"].as_str()?.parse().ok()
+fn name_of(node: &Node) -> Option<NodeName> {
+    node.metadata.name.parse().ok()
 }
 
 /// Makes one pass. Returns false if the conditions of a Node may need another one.
@@ -155,14 +156,9 @@ async fn reconcile(
     status: &StatusWriter,
 ) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
     let mut nodes = Vec::new();
-    let keep = |node: &Value| {
-        let mut kept = json!({"metadata": node["metadata"], "spec": node["spec"]});
-        kept["metadata"]["managedFields"].take();
-        kept["status"]["conditions"] = node["status"]["conditions"].clone();
-        nodes.push(kept);
-    };
-    client.list(PATH, keep).await.inspect_err(|_| status.set_has_listed_nodes(false))?;
-    let cordoned = nodes.iter().filter(|node| node["spec"]["unschedulable"] == true);
+    let listed = client.list(PATH, |node: Node| nodes.push(node)).await;
+    listed.inspect_err(|_| status.set_has_listed_nodes(false))?;
+    let cordoned = nodes.iter().filter(|node| node.spec.unschedulable);
     status.set_unschedulable(
         cordoned.filter_map(name_of).collect(),
         nodes.iter().filter_map(|node| name_of(node).zip(shortage(node))).collect(),
@@ -189,7 +185,10 @@ async fn reconcile(
                 .map(|patch| (WriteVerb::Merge, patch)),
             // Any other Node is not Muster's.
             None => state.removed().any(|(_, removed)| removed.name == name).then(|| {
-                (WriteVerb::Delete, json!({"preconditions": {"resourceVersion": node["metadata"]["resourceVersion"]}}))
+                (
+                    WriteVerb::Delete,
+                    json!({"preconditions": {"resourceVersion": node.metadata.resource_version}}),
+                )
             }),
         };
         let maintenance = holders.get(&name).map(|holder @ &(_, since)| {

@@ -10,6 +10,7 @@ pub mod dns;
 pub mod floating;
 pub mod helm;
 pub mod host;
+mod json;
 mod kernel_features;
 pub mod last_network;
 pub mod manifests;

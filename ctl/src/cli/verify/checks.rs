@@ -1,11 +1,12 @@
 //! The tests that run as pods. Each node has a server and a client. A client calls the servers of its own node and of
 //! the next one, so the work grows with the number of nodes and not with its square.
 
+use muster_kubernetes_objects::{Node, Pod};
 use muster_types::text::{counted, short_list};
-use serde_json::Value;
+use serde::de::IgnoredAny;
 
 use super::namespace::TestNamespace;
-use super::objects::{self, has_succeeded, node_of, text};
+use super::objects::{self, has_succeeded};
 use super::report::{Check, Report};
 
 /// The tests of client.sh, with what their failure means.
@@ -37,17 +38,19 @@ impl Workload<'_> {
     /// Tests the nodes that run pods. Returns the verdict on the pods themselves.
     async fn test_network(&self, report: &mut Report) -> Result<String, String> {
         let Self { namespace, image } = *self;
-        let nodes = namespace.list("/api/v1/nodes").await?;
+        let nodes = namespace.list::<Node>("/api/v1/nodes").await?;
         if nodes.is_empty() {
             return Err("Kubernetes has no Node".to_owned());
         }
         namespace.create().await?;
         let service = namespace.add("/api/v1", "services", &objects::service()).await?;
-        namespace.add("/apis/networking.k8s.io/v1", "networkpolicies", &objects::policy()).await?;
+        namespace
+            .add::<IgnoredAny>("/apis/networking.k8s.io/v1", "networkpolicies", &objects::policy())
+            .await?;
         let mut servers = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
             report.add_node(node);
-            servers.push(objects::server(number, image, text(&node["metadata"]["name"])));
+            servers.push(objects::server(number, image, &node.metadata.name));
         }
         let servers = namespace.run_pods("server", &servers).await?;
         let (servers, mut failed): (Vec<_>, Vec<_>) = servers.into_iter().partition(has_succeeded);
@@ -63,7 +66,7 @@ impl Workload<'_> {
         }
         failed.extend(stuck);
         if let Some(first) = failed.first() {
-            let names: Vec<_> = failed.iter().map(|pod| node_of(pod).to_owned()).collect();
+            let names: Vec<_> = failed.iter().map(|pod| pod.spec.node_name.clone()).collect();
             return Err(format!(
                 "no pod runs on {}: {}",
                 short_list(&names),
@@ -82,11 +85,11 @@ impl Workload<'_> {
     }
 
     /// The API server fetches a log from the node's kubelet.
-    async fn read_logs(&self, clients: &[Value]) -> Result<String, String> {
+    async fn read_logs(&self, clients: &[Pod]) -> Result<String, String> {
         for client in clients {
-            let log = self.namespace.log(text(&client["metadata"]["name"])).await;
-            if log.map_err(|why| format!("{}: {why}", node_of(client)))?.is_empty() {
-                return Err(format!("{}: the log is empty", node_of(client)));
+            let log = self.namespace.log(&client.metadata.name).await;
+            if log.map_err(|why| format!("{}: {why}", client.spec.node_name))?.is_empty() {
+                return Err(format!("{}: the log is empty", client.spec.node_name));
             }
         }
         Ok(String::new())
@@ -97,14 +100,16 @@ impl Workload<'_> {
         let Self { namespace, image } = *self;
         let classes = namespace.list("/apis/storage.k8s.io/v1/storageclasses").await?;
         let Some(class) = objects::choose_class(&classes) else { return Ok(None) };
-        namespace.add("/api/v1", "persistentvolumeclaims", &objects::claim(class)).await?;
+        namespace
+            .add::<IgnoredAny>("/api/v1", "persistentvolumeclaims", &objects::claim(class))
+            .await?;
         let steps = [("writer", "echo kept >/volume/file"), ("reader", "grep kept /volume/file")];
         for (role, script) in steps {
             let pod = objects::volume_user(role, image, script);
             let pod = namespace.run_pods(role, &[pod]).await?.pop().unwrap_or_default();
             if !has_succeeded(&pod) {
                 let why = match namespace.last_warning("volume").await {
-                    Some(warning) if pod["status"]["phase"] == "Pending" => warning,
+                    Some(warning) if pod.status.phase == "Pending" => warning,
                     _ => self.why(&pod).await,
                 };
                 return Err(format!("class {class}, the {role}: {why}"));
@@ -114,7 +119,7 @@ impl Workload<'_> {
     }
 
     /// Returns why a pod has not succeeded.
-    async fn why(&self, pod: &Value) -> String {
+    async fn why(&self, pod: &Pod) -> String {
         let message = objects::message(pod);
         if objects::lacks_image(pod) {
             return format!("{message}; name an image that the nodes can get with --image");
@@ -122,16 +127,16 @@ impl Workload<'_> {
         if !message.is_empty() {
             return message.to_owned();
         }
-        let warning = self.namespace.last_warning(text(&pod["metadata"]["name"])).await;
-        warning.unwrap_or_else(|| format!("the pod's phase is {}", text(&pod["status"]["phase"])))
+        let warning = self.namespace.last_warning(&pod.metadata.name).await;
+        warning.unwrap_or_else(|| format!("the pod's phase is {}", pod.status.phase))
     }
 }
 
 /// Fails unless every client has reported this test.
-fn judge(clients: &[Value], check: Check, meaning: &str) -> Result<String, String> {
-    let has_failed = |pod: &&Value| !objects::message(pod).lines().any(|line| line == check.name());
+fn judge(clients: &[Pod], check: Check, meaning: &str) -> Result<String, String> {
+    let has_failed = |pod: &&Pod| !objects::message(pod).lines().any(|line| line == check.name());
     let nodes: Vec<_> =
-        clients.iter().filter(has_failed).map(|pod| node_of(pod).to_owned()).collect();
+        clients.iter().filter(has_failed).map(|pod| pod.spec.node_name.clone()).collect();
     if nodes.is_empty() {
         return Ok(format!("from {}", counted(clients.len(), "node")));
     }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use hyper::{Method, StatusCode};
+use muster_http::{Method, StatusCode};
+use muster_kubernetes_objects::{Event, List, Pod, Status};
 use muster_types::error::chain;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::objects::{self, text};
+use super::objects;
 use crate::cli::kubeconfig::KubernetesApi;
 use crate::client::CALL_TIMEOUT;
 use crate::output::ProgressDisplay;
@@ -42,36 +44,43 @@ impl<'a> TestNamespace<'a> {
             (status, body) if status.is_success() => Ok(Some(body)),
             (StatusCode::NOT_FOUND, _) if !is_creation => Ok(None),
             (status, body) => {
-                let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
-                Err(format!("Kubernetes' API: {status}: {}", text(&refusal["message"])))
+                let refusal: Status = serde_json::from_slice(&body).unwrap_or_default();
+                Err(format!("Kubernetes' API: {status}: {}", refusal.message))
             }
         }
     }
 
-    async fn object(&self, method: Method, path: &str, body: String) -> Result<Value, String> {
+    async fn object<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<T, String> {
         let reply = self.call(method, path, body).await?.unwrap_or_default();
         serde_json::from_slice(&reply).map_err(|error| format!("invalid reply for {path}: {error}"))
     }
 
-    pub(super) async fn list(&self, path: &str) -> Result<Vec<Value>, String> {
-        let list = self.object(Method::GET, path, String::new()).await?;
-        Ok(list["items"].as_array().cloned().unwrap_or_default())
+    pub(super) async fn list<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> Result<Vec<T>, String> {
+        Ok(self.object::<List<T>>(Method::GET, path, String::new()).await?.items)
     }
 
     pub(super) async fn create(&self) -> Result<(), String> {
         let namespace = json!({"metadata": {"name": self.name}});
-        self.object(Method::POST, "/api/v1/namespaces", namespace.to_string()).await?;
+        self.call(Method::POST, "/api/v1/namespaces", namespace.to_string()).await?;
         // The default account appears only later.
-        self.add("/api/v1", "serviceaccounts", &objects::account()).await.map(drop)
+        self.add::<IgnoredAny>("/api/v1", "serviceaccounts", &objects::account()).await.map(drop)
     }
 
     /// Creates an object in the namespace, and returns it as it is stored.
-    pub(super) async fn add(
+    pub(super) async fn add<T: DeserializeOwned>(
         &self,
         group: &str,
         kind: &str,
         object: &Value,
-    ) -> Result<Value, String> {
+    ) -> Result<T, String> {
         let path = format!("{group}/namespaces/{}/{kind}", self.name);
         self.object(Method::POST, &path, object.to_string()).await
     }
@@ -82,12 +91,12 @@ impl<'a> TestNamespace<'a> {
     }
 
     /// Creates pods with one label `role`. Returns them when all are settled, or at the end of the wait.
-    pub(super) async fn run_pods(&self, role: &str, pods: &[Value]) -> Result<Vec<Value>, String> {
+    pub(super) async fn run_pods(&self, role: &str, pods: &[Value]) -> Result<Vec<Pod>, String> {
         for pod in pods {
-            self.add("/api/v1", "pods", pod).await?;
+            self.add::<IgnoredAny>("/api/v1", "pods", pod).await?;
         }
         let path = format!("/api/v1/namespaces/{}/pods?labelSelector=role={role}", self.name);
-        let is_over = |pods: &Vec<Value>| pods.iter().all(objects::is_settled);
+        let is_over = |pods: &Vec<Pod>| pods.iter().all(objects::is_settled);
         self.wait(&format!("running the {role} pods"), async || self.list(&path).await, is_over)
             .await
     }
@@ -95,9 +104,10 @@ impl<'a> TestNamespace<'a> {
     /// Returns the message of the last warning about an object. Only that says why a pod has no sandbox.
     pub(super) async fn last_warning(&self, object: &str) -> Option<String> {
         let selector = format!("fieldSelector=type=Warning,involvedObject.name={object}");
-        let events =
-            self.list(&format!("/api/v1/namespaces/{}/events?{selector}", self.name)).await;
-        Some(text(&events.ok()?.last()?["message"]).to_owned())
+        let events = self
+            .list::<Event>(&format!("/api/v1/namespaces/{}/events?{selector}", self.name))
+            .await;
+        Some(events.ok()?.pop()?.message)
     }
 
     pub(super) async fn remove(&self) -> Result<(), String> {

@@ -1,5 +1,6 @@
 //! The objects that `verify` creates, and what their status means. No I/O.
 
+use muster_kubernetes_objects::{Pod, Service, StorageClass};
 use serde_json::{Value, json};
 
 /// The policy allows the first port. Only kubelet may reach the second, and so proves that it listens.
@@ -9,10 +10,6 @@ const CLIENT: &str = include_str!("client.sh");
 
 /// The user `nobody`.
 const USER: u32 = 65534;
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
 
 pub(super) fn account() -> Value {
     json!({"metadata": {"name": "verify"}, "automountServiceAccountToken": false})
@@ -70,26 +67,26 @@ pub(super) fn server(number: usize, image: &str, node: &str) -> Value {
 pub(super) fn client(
     number: usize,
     image: &str,
-    [own, next]: [&Value; 2],
-    service: &Value,
+    [own, next]: [&Pod; 2],
+    service: &Service,
 ) -> Value {
-    let [own_ip, next_ip] = [own, next].map(|server| text(&server["status"]["podIP"]));
-    let script = [CLIENT, "client", own_ip, next_ip, text(&service["spec"]["clusterIP"])];
+    let script =
+        [CLIENT, "client", &own.status.pod_ip, &next.status.pod_ip, &service.spec.cluster_ip];
     let mut pod = pod("client", number, image, &script);
-    pod["spec"]["nodeName"] = node_of(own).into();
+    pod["spec"]["nodeName"] = json!(own.spec.node_name);
     pod
 }
 
 /// Returns the class for a test volume: the default one if possible. Only a class that creates and deletes volumes by
 /// itself leaves nothing behind.
-pub(super) fn choose_class(classes: &[Value]) -> Option<&str> {
+pub(super) fn choose_class(classes: &[StorageClass]) -> Option<&str> {
     let usable = classes.iter().filter(|class| {
-        class["reclaimPolicy"] == "Delete" && class["provisioner"] != "kubernetes.io/no-provisioner"
+        class.reclaim_policy == "Delete" && class.provisioner != "kubernetes.io/no-provisioner"
     });
     let chosen = usable.max_by_key(|class| {
-        class["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true"
+        class.metadata.annotation("storageclass.kubernetes.io/is-default-class") == "true"
     });
-    chosen.map(|class| text(&class["metadata"]["name"]))
+    chosen.map(|class| class.metadata.name.as_str())
 }
 
 pub(super) fn claim(class: &str) -> Value {
@@ -110,38 +107,31 @@ pub(super) fn volume_user(role: &str, image: &str, script: &str) -> Value {
     pod
 }
 
-pub(super) fn node_of(pod: &Value) -> &str {
-    text(&pod["spec"]["nodeName"])
-}
-
-fn container(pod: &Value) -> &Value {
-    &pod["status"]["containerStatuses"][0]
-}
-
 /// Returns true if a server is ready, or another pod has ended well.
-pub(super) fn has_succeeded(pod: &Value) -> bool {
-    if pod["metadata"]["labels"]["role"] == "server" {
-        container(pod)["ready"] == true && pod["status"]["podIP"].is_string()
+pub(super) fn has_succeeded(pod: &Pod) -> bool {
+    if pod.metadata.label("role") == "server" {
+        pod.status.container_statuses.iter().any(|one| one.ready) && !pod.status.pod_ip.is_empty()
     } else {
-        pod["status"]["phase"] == "Succeeded"
+        pod.status.phase == "Succeeded"
     }
 }
 
-pub(super) fn lacks_image(pod: &Value) -> bool {
-    let reason = text(&container(pod)["state"]["waiting"]["reason"]);
-    ["ErrImagePull", "ImagePullBackOff", "InvalidImageName"].contains(&reason)
+pub(super) fn lacks_image(pod: &Pod) -> bool {
+    let mut reasons = pod.status.container_statuses.iter().map(|one| &*one.state.waiting.reason);
+    reasons.any(|reason| matches!(reason, "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName"))
 }
 
 /// Returns true if more time is unlikely to change the result.
-pub(super) fn is_settled(pod: &Value) -> bool {
-    has_succeeded(pod) || lacks_image(pod) || pod["status"]["phase"] == "Failed"
+pub(super) fn is_settled(pod: &Pod) -> bool {
+    has_succeeded(pod) || lacks_image(pod) || pod.status.phase == "Failed"
 }
 
 /// Returns what a pod has written as its result, or why it has none. May be empty.
-pub(super) fn message(pod: &Value) -> &str {
-    let state = &container(pod)["state"];
-    let messages = [&state["terminated"], &state["waiting"], &pod["status"]];
-    messages.iter().find_map(|part| part["message"].as_str()).unwrap_or_default().trim()
+pub(super) fn message(pod: &Pod) -> &str {
+    let state = pod.status.container_statuses.first().map(|container| &container.state);
+    let own = state
+        .and_then(|state| state.terminated.message.as_deref().or(state.waiting.message.as_deref()));
+    own.or(pod.status.message.as_deref()).unwrap_or_default().trim()
 }
 
 #[cfg(test)]
@@ -152,7 +142,8 @@ mod tests {
     fn the_test_volume_is_of_a_class_that_deletes_it() {
         let class = |name, policy, provisioner, is_default| {
             let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
-            json!({"metadata": {"name": name, "annotations": annotations}, "reclaimPolicy": policy, "provisioner": provisioner})
+            let class = json!({"metadata": {"name": name, "annotations": annotations}, "reclaimPolicy": policy, "provisioner": provisioner});
+            serde_json::from_value::<StorageClass>(class).unwrap()
         };
         let kept = class("kept", "Retain", "csi", "true");
         let manual = class("manual", "Delete", "kubernetes.io/no-provisioner", "true");

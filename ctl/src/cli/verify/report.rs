@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
+use muster_kubernetes_objects::Node;
 use muster_messages::operator::Member;
 use serde::Serialize;
-use serde_json::Value;
 
-use super::objects::text;
 use crate::output::{Render, table};
 
 /// The detail of a test until it has a result, or a reason why it has none.
@@ -108,12 +107,13 @@ impl Report {
         }
     }
 
-    pub(super) fn add_node(&mut self, node: &Value) {
-        let info = |field| text(&node["status"]["nodeInfo"][field]);
-        let versions = self.nodes.entry(text(&node["metadata"]["name"]).to_owned()).or_default();
-        info("kubeletVersion").clone_into(&mut versions.kubelet);
-        info("containerRuntimeVersion").clone_into(&mut versions.runtime);
-        versions.system = ["osImage", "kernelVersion", "architecture"].map(info).join(", ");
+    pub(super) fn add_node(&mut self, node: &Node) {
+        let info = &node.status.node_info;
+        let versions = self.nodes.entry(node.metadata.name.clone()).or_default();
+        versions.kubelet.clone_from(&info.kubelet_version);
+        versions.runtime.clone_from(&info.container_runtime_version);
+        versions.system =
+            format!("{}, {}, {}", info.os_image, info.kernel_version, info.architecture);
     }
 
     pub(super) fn wants(&self, check: Check) -> bool {

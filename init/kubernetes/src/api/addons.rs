@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use muster_kubernetes_objects::{ApiService, Condition, Event, List, Pod, Workload};
 use muster_types::UnixMillis;
 use muster_types::kubernetes::{HelmChart, ObjectName};
 use muster_types::text::sanitize;
-use serde_json::Value;
 
-use super::{ApiError, KubernetesApiClient, items, text};
+use super::{ApiError, KubernetesApiClient};
 
 /// The kinds of `apps/v1` that run pods, and their collections.
 const WORKLOADS: [(&str, &str); 3] =
@@ -39,18 +39,15 @@ pub async fn unready_workloads(
 ) -> Result<Vec<String>, ApiError> {
     let mut lines = Vec::new();
     for (kind, collection) in WORKLOADS {
-        let of_chart = |workload: &Value| {
-            let owner = &workload["metadata"]["annotations"];
+        let of_chart = |workload: Workload| {
             let is_owner = |chart: &&HelmChart| {
-                owner["meta.helm.sh/release-name"] == *chart.name
-                    && owner["meta.helm.sh/release-namespace"] == *chart.namespace
+                workload.metadata.annotation("meta.helm.sh/release-name") == chart.name
+                    && workload.metadata.annotation("meta.helm.sh/release-namespace")
+                        == chart.namespace
             };
-            lines.extend(
-                charts
-                    .iter()
-                    .find(is_owner)
-                    .and_then(|chart| shortage(&chart.setting, kind, workload)),
-            );
+            if let Some(chart) = charts.iter().find(is_owner) {
+                lines.extend(shortage(&chart.setting, kind, &workload));
+            }
         };
         if !charts.is_empty() {
             let path = format!(
@@ -62,14 +59,10 @@ pub async fn unready_workloads(
             objects.iter().filter(|(_, one)| one.kind == kind && one.api_version == "apps/v1")
         {
             let namespace = if object.namespace.is_empty() { "default" } else { &object.namespace };
-            match client
-                .get(&format!("/apis/apps/v1/namespaces/{namespace}/{collection}/{}", object.name))
-                .await
-            {
-                Err(error) if error.is_not_found() => {
-                    lines.push(format!("{setting}: {object} does not exist"));
-                }
-                found => lines.extend(shortage(setting, kind, &found?)),
+            let path = format!("/apis/apps/v1/namespaces/{namespace}/{collection}/{}", object.name);
+            match client.find(&path).await? {
+                Some(workload) => lines.extend(shortage(setting, kind, &workload)),
+                None => lines.push(format!("{setting}: {object} does not exist")),
             }
         }
     }
@@ -77,41 +70,26 @@ pub async fn unready_workloads(
 }
 
 /// Also counts the pods of an earlier template as missing while a newer pod is unavailable: that is a stuck upgrade.
-fn shortage(setting: &str, kind: &str, workload: &Value) -> Option<String> {
-    let count = |field: &str| workload["status"][field].as_u64().unwrap_or_default();
+fn shortage(setting: &str, kind: &str, workload: &Workload) -> Option<String> {
+    let Workload { metadata, spec, status } = workload;
     let (wanted, ready) = match kind {
-        "DaemonSet" => (count("desiredNumberScheduled"), count("numberReady")),
-        _ => (
-            workload["spec"]["replicas"].as_u64().unwrap_or(1).max(count("replicas")),
-            count("readyReplicas"),
-        ),
+        "DaemonSet" => (status.desired_number_scheduled, status.number_ready),
+        _ => (spec.replicas.unwrap_or(1).max(status.replicas), status.ready_replicas),
     };
-    let metadata = &workload["metadata"];
-    let is_seen =
-        count("observedGeneration") >= metadata["generation"].as_u64().unwrap_or_default();
-    (ready < wanted || !is_seen).then(|| {
-        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
-        sanitize(&format!(
-            "{setting}: {kind} {namespace}/{name} has {ready} of {wanted} pods ready"
-        ))
+    (ready < wanted || status.observed_generation < metadata.generation).then(|| {
+        let name = metadata.full_name();
+        sanitize(&format!("{setting}: {kind} {name} has {ready} of {wanted} pods ready"))
     })
-}
-
-fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    items(&object["status"]["conditions"]).find(|one| one["type"] == kind).unwrap_or(&Value::Null)
 }
 
 /// Returns a line for each API that a Service serves, and that does not answer.
 pub async fn unavailable_apis(client: &mut KubernetesApiClient) -> Result<Vec<String>, ApiError> {
     let mut lines = Vec::new();
-    let each = |api: &Value| {
-        let available = condition(api, "Available");
-        if api["spec"]["service"].is_object() && available["status"] != "True" {
-            lines.push(sanitize(&format!(
-                "APIService {}: {}",
-                text(&api["metadata"]["name"]),
-                text(&available["message"])
-            )));
+    let each = |api: ApiService| {
+        let available = Condition::find(&api.status.conditions, "Available");
+        if api.spec.service.is_some() && !available.is_some_and(Condition::is_true) {
+            let message = available.map_or("", |condition| &condition.message);
+            lines.push(sanitize(&format!("APIService {}: {message}", api.metadata.name)));
         }
     };
     // Kubernetes gives this label to those that it serves itself, one for each group of CRDs.
@@ -125,15 +103,14 @@ pub async fn stuck_nodes(
     client: &mut KubernetesApiClient,
     now: UnixMillis,
 ) -> Result<Vec<StuckNode>, ApiError> {
-    let pending = client.get("/api/v1/pods?fieldSelector=status.phase%3DPending&limit=500").await?;
-    let waiting: BTreeMap<_, _> = (items(&pending["items"]).filter(|pod| lacks_sandbox(pod, now)))
-        .map(|pod| (text(&pod["metadata"]["uid"]), pod))
-        .collect();
+    let pending: List<Pod> =
+        client.get("/api/v1/pods?fieldSelector=status.phase%3DPending&limit=500").await?;
+    let waiting = pending.items.iter().filter(|pod| lacks_sandbox(pod, now));
+    let waiting: BTreeMap<_, _> = waiting.map(|pod| (&pod.metadata.uid, pod)).collect();
     let mut failures = BTreeMap::new();
-    let each = |event: &Value| {
-        if let Some(pod) = waiting.get(text(&event["involvedObject"]["uid"])) {
-            failures
-                .insert(text(&pod["spec"]["nodeName"]), (*pod, sanitize(text(&event["message"]))));
+    let each = |event: Event| {
+        if let Some(&pod) = waiting.get(&event.involved_object.uid) {
+            failures.insert(&pod.spec.node_name, (pod, sanitize(&event.message)));
         }
     };
     if !waiting.is_empty() {
@@ -142,50 +119,31 @@ pub async fn stuck_nodes(
     let mut nodes = Vec::new();
     for (name, (pod, why)) in failures.into_iter().take(MAX_STUCK_NODES) {
         let mut last_start = None::<String>;
-        let each = |other: &Value| {
-            let is_on_network =
-                other["spec"]["hostNetwork"] != true && other["status"]["podIP"].is_string();
-            last_start = last_start
-                .take()
-                .max(is_on_network.then(|| text(&other["status"]["startTime"]).to_owned()));
+        let each = |other: Pod| {
+            if !other.spec.host_network && !other.status.pod_ip.is_empty() {
+                last_start = last_start.take().max(Some(other.status.start_time));
+            }
         };
-        client
-            .list(
-                &format!(
-                    "/api/v1/pods?fieldSelector=spec.nodeName%3D{name},status.phase%3DRunning"
-                ),
-                each,
-            )
-            .await?;
-        if last_start.as_deref() < Some(text(&pod["status"]["startTime"])) {
-            let reason = format!(
-                "{}/{}: {why}",
-                text(&pod["metadata"]["namespace"]),
-                text(&pod["metadata"]["name"])
-            );
-            nodes.push(StuckNode {
-                name: name.to_owned(),
-                reason,
-                runs_pods: last_start.is_some(),
-            });
+        let path =
+            format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name},status.phase%3DRunning");
+        client.list(&path, each).await?;
+        if last_start.as_ref() < Some(&pod.status.start_time) {
+            let reason = format!("{}: {why}", pod.metadata.full_name());
+            nodes.push(StuckNode { name: name.clone(), reason, runs_pods: last_start.is_some() });
         }
     }
     Ok(nodes)
 }
 
 /// A pod that asks for another runtime, for kernel parameters or for further networks may fail by its own fault.
-fn lacks_sandbox(pod: &Value, now: UnixMillis) -> bool {
-    let spec = &pod["spec"];
-    let wishes = [
-        &spec["runtimeClassName"],
-        &spec["securityContext"]["sysctls"],
-        &pod["metadata"]["annotations"]["k8s.v1.cni.cncf.io/networks"],
-    ];
-    let started = text(&pod["status"]["startTime"]).parse::<Timestamp>().ok();
+fn lacks_sandbox(Pod { metadata, spec, status }: &Pod, now: UnixMillis) -> bool {
+    let started = status.start_time.parse::<Timestamp>().ok();
     let started = started.map(|at| UnixMillis::from_millis(at.as_millisecond()));
-    wishes.iter().all(|wish| wish.is_null())
-        && spec["hostNetwork"] != true
-        && pod["status"]["podIP"].is_null()
+    spec.runtime_class_name.is_none()
+        && spec.security_context.sysctls.is_none()
+        && !metadata.annotations.contains_key("k8s.v1.cni.cncf.io/networks")
+        && !spec.host_network
+        && status.pod_ip.is_empty()
         && started.is_some_and(|at| now.saturating_duration_since(at) > SANDBOX_PATIENCE)
 }
 
@@ -205,7 +163,8 @@ mod tests {
             (2, json!({"observedGeneration": 1, "replicas": 2, "readyReplicas": 2}), true),
         ] {
             let workload = json!({"metadata": {"generation": 2}, "spec": {"replicas": replicas}, "status": status});
-            assert_eq!(shortage("a", "Deployment", &workload).is_some(), is_short, "{workload}");
+            let read = crate::api::parse(&workload).unwrap();
+            assert_eq!(shortage("a", "Deployment", &read).is_some(), is_short, "{workload}");
         }
     }
 }

@@ -1,17 +1,21 @@
-//! Calls to one server of Kubernetes, through `kube`. Objects are JSON values, so one client serves every version.
+//! Calls to one server of Kubernetes, through `kube`. Only the fields that Muster needs are read, so one client serves
+//! every version.
 
 use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
-use std::{fmt, iter};
+use std::{any, fmt, iter};
 
 use bytes::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use kube::core::Status;
+use muster_kubernetes_objects::{AnyObject, List};
+use muster_types::error::chain;
 use muster_types::text::sanitize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::transport::{PAGE, Patience, Server};
 use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
@@ -126,18 +130,24 @@ impl KubernetesApiClient {
         self.call("/metrics", None, NO_PATIENCE).await.map(Bytes::from)
     }
 
-    /// Reads an object.
-    pub async fn get(&mut self, path: &str) -> Result<Value, ApiError> {
-        self.get_as(path).await
-    }
-
     /// Reads the part of an object that `T` has.
-    pub(crate) async fn get_as<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, ApiError> {
+    pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, ApiError> {
         serde_json::from_str(&self.call(path, None, PATIENCE).await?).map_err(ApiError::no_answer)
     }
 
+    /// Like [`Self::get`], with `None` for an object that does not exist.
+    pub(crate) async fn find<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+    ) -> Result<Option<T>, ApiError> {
+        match self.get(path).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// Lists only the metadata of a collection.
-    pub(crate) async fn list_metadata(&mut self, path: &str) -> Result<Value, ApiError> {
+    pub(crate) async fn list_metadata(&mut self, path: &str) -> Result<List<AnyObject>, ApiError> {
         let mut request = request(path, None).map_err(ApiError::no_answer)?;
         let form = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
         request.headers_mut().insert(header::ACCEPT, header::HeaderValue::from_static(form));
@@ -146,11 +156,10 @@ impl KubernetesApiClient {
     }
 
     /// Creates a namespace unless it exists. Returns it.
-    pub(crate) async fn ensure_namespace(&mut self, name: &str) -> Result<Value, ApiError> {
+    pub(crate) async fn ensure_namespace(&mut self, name: &str) -> Result<AnyObject, ApiError> {
         let path = format!("/api/v1/namespaces/{name}");
-        match self.get(&path).await {
-            Err(error) if error.is_not_found() => {}
-            found => return found,
+        if let Some(found) = self.find(&path).await? {
+            return Ok(found);
         }
         let new = serde_json::json!({"metadata": {"name": name}}).to_string();
         match self.send(WriteVerb::Create, "/api/v1/namespaces", &new).await {
@@ -159,20 +168,20 @@ impl KubernetesApiClient {
         }
     }
 
-    /// Passes each object of a collection to `each`. Returns the resource version of the list.
-    pub async fn list(
+    /// Passes each object of a collection to `each`. One that cannot be read is logged, and does not hide the others.
+    pub async fn list<T: DeserializeOwned>(
         &mut self,
         path: &str,
-        mut each: impl FnMut(&Value),
-    ) -> Result<String, ApiError> {
+        mut each: impl FnMut(T),
+    ) -> Result<(), ApiError> {
         let mut token = String::new();
         loop {
-            let page =
+            let page: List<Value> =
                 self.get(&with_query(path, &format!("limit={PAGE}&continue={token}"))).await?;
-            items(&page["items"]).for_each(&mut each);
-            text(&page["metadata"]["continue"]).clone_into(&mut token);
+            page.items.iter().filter_map(parse).for_each(&mut each);
+            token = page.metadata.r#continue;
             if token.is_empty() {
-                return Ok(text(&page["metadata"]["resourceVersion"]).to_owned());
+                return Ok(());
             }
         }
     }
@@ -263,12 +272,10 @@ fn with_query(path: &str, query: &str) -> String {
     format!("{path}{}{query}", if path.contains('?') { '&' } else { '?' })
 }
 
-/// The items of an array; none for any other value.
-pub(crate) fn items(value: &Value) -> std::slice::Iter<'_, Value> {
-    value.as_array().map_or(&[][..], Vec::as_slice).iter()
-}
-
-/// The text of a string; empty for any other value.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+/// Reads one object of a list or a watch. Logs why it cannot, which takes a server that breaks the API's types.
+pub(crate) fn parse<T: DeserializeOwned>(object: &Value) -> Option<T> {
+    let log = |error: &serde_json::Error| {
+        warn!(kind = any::type_name::<T>(), error = chain(error), "cannot read an object");
+    };
+    T::deserialize(object).inspect_err(log).ok()
 }

@@ -1,10 +1,9 @@
 //! Lifecycle conditions of a Node whose machine a rollout restarts (KEP-5683). Every version of the API stores them.
 //! Their reason marks them as Muster's; those of others stay as they are.
 
+use muster_kubernetes_objects::{Condition, Node};
 use muster_types::UnixMillis;
 use serde_json::{Value, json};
-
-use super::client::{items, text};
 
 const REASON: &str = "MusterRollout";
 
@@ -21,15 +20,15 @@ pub struct MaintenancePeriod {
 /// `maintenance` is `None` unless the node holds the disruption slot. It stays drained until it returns the slot,
 /// because the control-plane nodes find that out at different times.
 pub fn patch(
-    node: &Value,
+    node: &Node,
     maintenance: Option<MaintenancePeriod>,
     now: UnixMillis,
 ) -> Option<Value> {
-    let found: Vec<_> = items(&node["status"]["conditions"]).cloned().collect();
+    let found = &node.status.conditions;
     let since = maintenance.map_or_default(|maintenance| maintenance.since);
     let message = format!("holds the disruption slot since {}", since.to_rfc3339());
-    let is_current = |found: &Value| found["reason"] == REASON && found["message"] == message;
-    let was_drained = found.iter().any(|found| is_current(found) && found["type"] == "Drained");
+    let is_current = |found: &Condition| found.reason == REASON && found.message == message;
+    let was_drained = found.iter().any(|found| is_current(found) && found.r#type == "Drained");
     let desired: &[&str] = match maintenance.map(|held| held.is_drained || was_drained) {
         None => &[],
         Some(false) => &["MaintenanceInProgress", "DrainInProgress"],
@@ -37,22 +36,34 @@ pub fn patch(
     };
     let mut conditions = found.clone();
     conditions.retain(|found| {
-        found["reason"] != REASON || is_current(found) && desired.contains(&text(&found["type"]))
+        found.reason != REASON || is_current(found) && desired.contains(&found.r#type.as_str())
     });
     let time = jiff::Timestamp::from_second(now.as_millis() / 1000).ok()?.to_string();
-    let missing =
-        desired.iter().filter(|kind| conditions.iter().all(|kept| kept["type"] != **kind));
-    let condition = |kind| json!({"type": kind, "status": "True", "reason": REASON, "message": message, "lastTransitionTime": time});
-    let missing: Vec<_> = missing.map(condition).collect();
-    conditions.extend(missing);
-    let metadata = json!({"resourceVersion": node["metadata"]["resourceVersion"]});
-    (conditions != found)
+    for &kind in desired {
+        if Condition::find(&conditions, kind).is_none() {
+            conditions.push(Condition {
+                r#type: kind.to_owned(),
+                status: "True".to_owned(),
+                reason: REASON.to_owned(),
+                message: message.clone(),
+                last_transition_time: time.clone(),
+                ..Condition::default()
+            });
+        }
+    }
+    let metadata = json!({"resourceVersion": node.metadata.resource_version});
+    (conditions != *found)
         .then(|| json!({"metadata": metadata, "status": {"conditions": conditions}}))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parse;
+
+    fn patch(node: &Value, held: Option<MaintenancePeriod>, now: UnixMillis) -> Option<Value> {
+        super::patch(&parse(node).unwrap(), held, now)
+    }
 
     fn held(since: i64, is_drained: bool) -> MaintenancePeriod {
         MaintenancePeriod { since: UnixMillis::from_millis(since), is_drained }
@@ -63,8 +74,8 @@ mod tests {
         let now = UnixMillis::default();
         let drained = patch(&json!({}), Some(held(1, true)), now).unwrap();
         let next = patch(&drained, Some(held(2, false)), now).unwrap();
-        let types: Vec<_> =
-            items(&next["status"]["conditions"]).map(|c| text(&c["type"])).collect();
+        let next: Node = parse(&next).unwrap();
+        let types: Vec<_> = next.status.conditions.into_iter().map(|one| one.r#type).collect();
         assert_eq!(types, ["MaintenanceInProgress", "DrainInProgress"]);
     }
 

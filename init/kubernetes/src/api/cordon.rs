@@ -1,11 +1,12 @@
 //! The cordons of operators. A rollout never undoes one, and an operator never undoes that of a running rollout.
 
+use muster_kubernetes_objects::Node;
 use serde_json::{Value, json};
 
 use super::nodes::{CORDONED_BY, CordonOwner, OWN_CORDON};
 
 /// Returns the merge patch that gives a Node this cordon. It applies to this version of the object only.
-pub fn patch(node: &Value, cordon: Option<&CordonOwner>) -> Value {
+pub fn patch(node: &Node, cordon: Option<&CordonOwner>) -> Value {
     let operator = match cordon {
         Some(CordonOwner::Operator(name)) => Some(name),
         _ => None,
@@ -15,7 +16,7 @@ pub fn patch(node: &Value, cordon: Option<&CordonOwner>) -> Value {
         CORDONED_BY: operator,
     });
     json!({
-        "metadata": {"resourceVersion": node["metadata"]["resourceVersion"], "annotations": annotations},
+        "metadata": {"resourceVersion": node.metadata.resource_version, "annotations": annotations},
         "spec": {"unschedulable": cordon.is_some()},
     })
 }
@@ -46,11 +47,11 @@ mod tests {
     use crate::api::nodes::DesiredNode;
 
     /// Returns a Node with this cordon. The API server drops the nulls of a patch.
-    fn node(cordon: Option<&CordonOwner>) -> Value {
-        let mut node = patch(&json!({}), cordon);
+    fn node(cordon: Option<&CordonOwner>) -> Node {
+        let mut node = patch(&Node::default(), cordon);
         let annotations = node["metadata"]["annotations"].as_object_mut().unwrap();
         annotations.retain(|_, value| !value.is_null());
-        node
+        crate::api::parse(&node).unwrap()
     }
 
     #[test]
@@ -81,7 +82,7 @@ mod tests {
     #[test]
     fn the_name_of_an_operator_is_dropped_after_an_uncordon_by_kubectl() {
         let mut node = node(Some(&CordonOwner::Operator("alice".to_owned())));
-        node["spec"]["unschedulable"] = false.into();
+        node.spec.unschedulable = false;
         let patch = DesiredNode::default().patch(&node, |_| true).unwrap();
         assert_eq!(patch["metadata"]["annotations"], json!({CORDONED_BY: null}));
     }

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, stream};
+use muster_kubernetes_objects::{Condition, EndpointSlice, Metadata, Pod};
 use muster_types::error::chain;
 use muster_types::{NodeName, UnixMillis};
 use serde_json::{Value, json};
 
-use super::client::{ApiError, KubernetesApiClient, WriteVerb, items, text};
+use super::client::{ApiError, KubernetesApiClient, WriteVerb};
 
 /// Reason of the conditions that Muster has set. kubelet's next status replaces it.
 const REASON: &str = "MusterMachineGone";
@@ -24,15 +25,6 @@ pub struct WithdrawnPods {
     pub withdrawn: usize,
     /// They are the last of a Service, or their change has failed.
     pub left: usize,
-}
-
-/// The version of a pod that a change applies to.
-#[derive(Debug)]
-struct PodVersion {
-    namespace: String,
-    name: String,
-    uid: String,
-    version: String,
 }
 
 /// The endpoints of the Services of one namespace, as far as they concern one dead node.
@@ -49,22 +41,23 @@ type ServicePort = [String; 3];
 
 impl ServiceEndpoints {
     /// `missing`: the nodes that may be dead too.
-    fn add(&mut self, slice: &Value, dead: &str, missing: &BTreeSet<NodeName>) {
-        let service = text(&slice["metadata"]["labels"]["kubernetes.io/service-name"]);
-        let mut ports: Vec<_> = items(&slice["ports"]).map(|port| text(&port["name"])).collect();
+    fn add(&mut self, slice: &EndpointSlice, dead: &str, missing: &BTreeSet<NodeName>) {
+        let mut ports: Vec<_> = slice.ports.iter().map(|port| port.name.as_str()).collect();
         // A headless Service needs no port.
         ports.extend(ports.is_empty().then_some(""));
-        for endpoint in items(&slice["endpoints"]) {
+        for endpoint in &slice.endpoints {
             // An absent condition means true. With `publishNotReadyAddresses`, only `serving` tells.
-            if ["ready", "serving"].iter().any(|name| endpoint["conditions"][name] == false) {
+            if [endpoint.conditions.ready, endpoint.conditions.serving].contains(&Some(false)) {
                 continue;
             }
-            let node = text(&endpoint["nodeName"]);
+            let node = &endpoint.node_name;
             for port in &ports {
-                let key = [service, text(&slice["addressType"]), port].map(str::to_owned);
+                let key = [slice.service(), &slice.address_type, port].map(str::to_owned);
                 if node == dead {
-                    let uid = text(&endpoint["targetRef"]["uid"]).to_owned();
-                    self.on_dead_node.entry(key).or_default().insert(uid);
+                    self.on_dead_node
+                        .entry(key)
+                        .or_default()
+                        .insert(endpoint.target_ref.uid.clone());
                 } else if !node.parse().is_ok_and(|node: NodeName| missing.contains(&node)) {
                     self.covered.insert(key);
                 }
@@ -87,15 +80,15 @@ pub async fn withdraw_pods(
     is_still_dead: impl Fn() -> bool,
     now: UnixMillis,
 ) -> Result<WithdrawnPods, ApiError> {
-    let ready = pods_of(client, node, |pod| condition(pod, "Ready")["status"] == "True").await?;
+    let ready = pods_of(client, node, |pod| pod.has_condition("Ready")).await?;
     let mut namespaces = BTreeMap::new();
     for namespace in ready.iter().map(|pod| pod.namespace.clone()).collect::<BTreeSet<_>>() {
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
         let mut endpoints = ServiceEndpoints::default();
-        client.list(&path, |slice| endpoints.add(slice, node.as_str(), missing)).await?;
+        client.list(&path, |slice| endpoints.add(&slice, node.as_str(), missing)).await?;
         namespaces.insert(namespace, endpoints);
     }
-    let can_spare = |pod: &PodVersion| namespaces[&pod.namespace].can_spare(&pod.uid);
+    let can_spare = |pod: &Metadata| namespaces[&pod.namespace].can_spare(&pod.uid);
     let serving = ready.iter().filter_map(can_spare).count();
     let spared = ready.into_iter().filter(|pod| can_spare(pod) == Some(true) && is_still_dead());
     let unready = json!({
@@ -130,27 +123,19 @@ pub async fn restore_pods(
 }
 
 /// Returns true if only Muster's mark keeps a pod from being ready.
-fn is_only_withdrawn(pod: &Value) -> bool {
-    let gates = items(&pod["spec"]["readinessGates"]).map(|gate| text(&gate["conditionType"]));
-    condition(pod, "Ready")["reason"] == REASON
-        && gates.chain(["ContainersReady"]).all(|kind| condition(pod, kind)["status"] == "True")
-}
-
-fn condition<'a>(pod: &'a Value, kind: &str) -> &'a Value {
-    items(&pod["status"]["conditions"]).find(|one| one["type"] == kind).unwrap_or(&Value::Null)
+fn is_only_withdrawn(pod: &Pod) -> bool {
+    let gates = pod.spec.readiness_gates.iter().map(|gate| gate.condition_type.as_str());
+    Condition::find(&pod.status.conditions, "Ready").is_some_and(|ready| ready.reason == REASON)
+        && gates.chain(["ContainersReady"]).all(|kind| pod.has_condition(kind))
 }
 
 async fn pods_of(
     client: &mut KubernetesApiClient,
     node: &NodeName,
-    is_wanted: fn(&Value) -> bool,
-) -> Result<Vec<PodVersion>, ApiError> {
+    is_wanted: fn(&Pod) -> bool,
+) -> Result<Vec<Metadata>, ApiError> {
     let mut pods = Vec::new();
-    let keep = |pod: &Value| {
-        let [namespace, name, uid, version] = ["namespace", "name", "uid", "resourceVersion"]
-            .map(|key| text(&pod["metadata"][key]).to_owned());
-        pods.extend(is_wanted(pod).then_some(PodVersion { namespace, name, uid, version }));
-    };
+    let keep = |pod: Pod| pods.extend(is_wanted(&pod).then_some(pod.metadata));
     client.list(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"), keep).await?;
     Ok(pods)
 }
@@ -158,15 +143,15 @@ async fn pods_of(
 /// Returns the number of changed pods. One whose kubelet has written meanwhile stays as it is.
 async fn set_condition(
     client: &mut KubernetesApiClient,
-    pods: Vec<PodVersion>,
+    pods: Vec<Metadata>,
     condition: &Value,
 ) -> usize {
     let mut changes = Vec::new();
-    for PodVersion { namespace, name, version, .. } in pods {
+    for Metadata { namespace, name, resource_version, .. } in pods {
         let mut client = client.share();
         changes.push(async move {
             let status = format!("/api/v1/namespaces/{namespace}/pods/{name}/status");
-            let metadata = json!({"resourceVersion": version});
+            let metadata = json!({"resourceVersion": resource_version});
             let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
             let result = client.change(WriteVerb::StrategicMerge, &status, &patch).await;
             if let Err(error) = &result {
@@ -187,6 +172,7 @@ async fn set_condition(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parse;
 
     /// Each endpoint is the name of its node, which is the uid of its pod too, and its conditions.
     fn slice(service: &str, port: &str, endpoints: &[(&str, Value)]) -> Value {
@@ -217,7 +203,7 @@ mod tests {
             let (mut endpoints, missing) =
                 (ServiceEndpoints::default(), ["missing".parse().unwrap()].into());
             for slice in &slices {
-                endpoints.add(slice, "dead", &missing);
+                endpoints.add(&parse(slice).unwrap(), "dead", &missing);
             }
             assert_eq!(endpoints.can_spare("dead"), expected, "{slices:?}");
         }
@@ -239,7 +225,7 @@ mod tests {
                     {"type": "Balanced", "status": gate},
                 ]},
             });
-            assert_eq!(is_only_withdrawn(&pod), expected, "{pod}");
+            assert_eq!(is_only_withdrawn(&parse(&pod).unwrap()), expected, "{pod}");
         }
     }
 }

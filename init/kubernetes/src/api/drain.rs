@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use muster_kubernetes_objects::{ApiResourceList, Node, Pod, PodDisruptionBudget};
 use muster_types::NodeName;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::client::{ApiError, KubernetesApiClient, items, text};
+use super::client::{ApiError, KubernetesApiClient};
 use super::drain_plan::{DrainedPod, PodTreatment, exceeded_budget};
 use super::nodes;
 
@@ -49,11 +50,10 @@ async fn evict(
     node: &NodeName,
     stays_off: bool,
 ) -> Result<Option<PodsLeft>, ApiError> {
-    let object = match client.get(&format!("{}/{node}", nodes::PATH)).await {
-        Err(error) if error.is_not_found() => return Ok(Some(PodsLeft::default())),
-        object => object?,
+    let Some(object) = client.find::<Node>(&format!("{}/{node}", nodes::PATH)).await? else {
+        return Ok(Some(PodsLeft::default()));
     };
-    if !nodes::is_cordoned(&object) {
+    if !object.spec.unschedulable {
         return Ok(None);
     }
     let mut pods = Vec::new();
@@ -91,7 +91,7 @@ async fn evict(
                 // The server names a budget that is used up. For a pod with two it answers 500, and names neither.
                 if status.is_server_error() {
                     let path = budgets_path(version, namespace);
-                    let add = |budget: &Value| budgets.extend(drained.budget_name(budget, version));
+                    let add = |budget| budgets.extend(drained.budget_name(&budget, version));
                     client.list(&path, add).await?;
                 }
                 refused.push(drained.refusal(&message, &budgets));
@@ -104,7 +104,7 @@ async fn evict(
     for namespace in namespaces {
         let path = budgets_path(version, namespace);
         client
-            .list(&path, |budget| refused.extend(exceeded_budget(budget, version, &pods)))
+            .list(&path, |budget| refused.extend(exceeded_budget(&budget, version, &pods)))
             .await?;
     }
     Ok(Some(PodsLeft { waiting: [refused, stopping].concat(), staying }))
@@ -119,16 +119,16 @@ pub async fn preview(
 ) -> Result<Vec<String>, ApiError> {
     let version = policy_version(client).await?;
     let (mut exhausted, mut warnings) = (Vec::new(), BTreeSet::new());
-    let keep = |budget: &Value| {
-        if budget["status"]["disruptionsAllowed"] == 0 {
-            exhausted.push(budget.clone());
+    let keep = |budget: PodDisruptionBudget| {
+        if budget.status.disruptions_allowed == 0 {
+            exhausted.push(budget);
         }
     };
     client.list(&format!("/apis/policy/{version}/poddisruptionbudgets"), keep).await?;
     let only = nodes.first().filter(|_| nodes.len() == 1);
     let query = only.map(|node| format!("?fieldSelector=spec.nodeName%3D{node}"));
-    let check = |pod: &Value| {
-        let is_planned = nodes.contains(text(&pod["spec"]["nodeName"]));
+    let check = |pod: Pod| {
+        let is_planned = nodes.contains(&pod.spec.node_name);
         if let Some(pod) = DrainedPod::of(pod, stays_off).filter(|_| is_planned) {
             warnings.extend(pod.warnings(&exhausted, &version));
         }
@@ -139,10 +139,9 @@ pub async fn preview(
 
 /// Returns the version of the API `policy` in which the server takes evictions.
 async fn policy_version(client: &mut KubernetesApiClient) -> Result<String, ApiError> {
-    let resources = client.get("/api/v1").await?;
-    let eviction =
-        items(&resources["resources"]).find(|resource| resource["name"] == "pods/eviction");
-    Ok(eviction.map_or("v1", |resource| text(&resource["version"])).to_owned())
+    let ApiResourceList { resources } = client.get("/api/v1").await?;
+    let eviction = resources.into_iter().find(|resource| resource.name == "pods/eviction");
+    Ok(eviction.map_or_else(|| "v1".to_owned(), |resource| resource.version))
 }
 
 /// Every server has budgets in the `version` of its evictions.

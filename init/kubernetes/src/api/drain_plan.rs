@@ -1,9 +1,10 @@
 //! The decisions of a drain: the pods that leave, and the disruption budgets that the others would break.
 
-use serde_json::Value;
+use muster_kubernetes_objects::{
+    LabelSelector, Labels, Metadata, Pod, PodDisruptionBudget, Toleration,
+};
 
-use super::client::{items, text};
-use super::watch;
+use super::selector::Selector;
 
 /// The action of a drain on a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,27 +21,20 @@ pub(super) enum PodTreatment {
 pub(super) struct DrainedPod {
     pub(super) namespace: String,
     pub(super) name: String,
-    pub(super) uid: Value,
+    pub(super) uid: String,
     pub(super) treatment: PodTreatment,
-    labels: Value,
+    labels: Labels,
     /// Its budget counts it as available.
     is_healthy: bool,
 }
 
 impl DrainedPod {
     /// Returns `None` for a pod that has ended, or belongs to the node. `stays_off`: the machine will not restart.
-    pub(super) fn of(pod: &Value, stays_off: bool) -> Option<Self> {
-        let (metadata, (namespace, name)) = (&pod["metadata"], watch::key(pod));
-        let is_ready = items(&pod["status"]["conditions"])
-            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-        Some(Self {
-            treatment: treatment(pod, stays_off)?,
-            namespace,
-            name,
-            uid: metadata["uid"].clone(),
-            labels: metadata["labels"].clone(),
-            is_healthy: is_ready && metadata["deletionTimestamp"].is_null(),
-        })
+    pub(super) fn of(pod: Pod, stays_off: bool) -> Option<Self> {
+        let treatment = treatment(&pod, stays_off)?;
+        let is_healthy = pod.has_condition("Ready") && pod.metadata.deletion_timestamp.is_none();
+        let Metadata { namespace, name, uid, labels, .. } = pod.metadata;
+        Some(Self { namespace, name, uid, treatment, labels, is_healthy })
     }
 
     /// Returns true if the stop of its machine will take it from its budget.
@@ -49,14 +43,19 @@ impl DrainedPod {
     }
 
     /// Returns the name of a budget of its namespace, if that selects it. `version` is that of the API `policy`.
-    pub(super) fn budget_name(&self, budget: &Value, version: &str) -> Option<String> {
-        selects(&budget["spec"]["selector"], version, &self.labels).then(|| watch::key(budget).1)
+    pub(super) fn budget_name(
+        &self,
+        budget: &PodDisruptionBudget,
+        version: &str,
+    ) -> Option<String> {
+        selects(budget.spec.selector.as_ref(), version, &self.labels)
+            .then(|| budget.metadata.name.clone())
     }
 
     /// Returns the warnings before its drain. `exhausted`: the budgets of all namespaces that allow no disruption.
-    pub(super) fn warnings(&self, exhausted: &[Value], version: &str) -> Vec<String> {
+    pub(super) fn warnings(&self, exhausted: &[PodDisruptionBudget], version: &str) -> Vec<String> {
         let Self { namespace, name, .. } = self;
-        let own = exhausted.iter().filter(|budget| watch::key(budget).0 == *namespace);
+        let own = exhausted.iter().filter(|budget| budget.metadata.namespace == *namespace);
         let budgets = own.filter_map(|budget| self.budget_name(budget, version)).map(|budget| {
             format!("disruption budget {namespace}/{budget} allows no eviction now, so a drain would wait")
         });
@@ -82,15 +81,13 @@ impl DrainedPod {
     }
 }
 
-fn treatment(pod: &Value, stays_off: bool) -> Option<PodTreatment> {
-    let owner =
-        items(&pod["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true);
-    let has_ended = ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"]));
-    match owner.map(|owner| text(&owner["kind"])) {
+fn treatment(pod: &Pod, stays_off: bool) -> Option<PodTreatment> {
+    let owner = pod.metadata.owner_references.iter().find(|owner| owner.controller);
+    match owner.map(|owner| owner.kind.as_str()) {
         Some("DaemonSet" | "Node") => None,
         // An evicted pod has its last phase before it is deleted, and a StatefulSet replaces it only afterwards.
-        Some(_) if pod["metadata"]["deletionTimestamp"].is_string() => Some(PodTreatment::Evict),
-        _ if has_ended => None,
+        Some(_) if pod.metadata.deletion_timestamp.is_some() => Some(PodTreatment::Evict),
+        _ if pod.has_ended() => None,
         // An eviction would delete it, whereas kubelet starts it again after the boot.
         None => Some(PodTreatment::Keep("has no controller")),
         Some(_) if toleration(pod, "node.kubernetes.io/unschedulable", "NoSchedule").is_none() => {
@@ -106,36 +103,36 @@ fn treatment(pod: &Value, stays_off: bool) -> Option<PodTreatment> {
 }
 
 /// Returns the toleration that Kubernetes applies to a taint without a value: the first that matches.
-fn toleration<'a>(pod: &'a Value, key: &str, effect: &str) -> Option<&'a Value> {
-    items(&pod["spec"]["tolerations"]).find(|toleration| {
-        ["", key].contains(&text(&toleration["key"]))
-            && ["", effect].contains(&text(&toleration["effect"]))
-            && text(&toleration["value"]).is_empty()
+fn toleration<'a>(pod: &'a Pod, key: &str, effect: &str) -> Option<&'a Toleration> {
+    pod.spec.tolerations.iter().find(|toleration| {
+        ["", key].contains(&toleration.key.as_str())
+            && ["", effect].contains(&toleration.effect.as_str())
+            && toleration.value.is_empty()
     })
 }
 
-fn tolerates_loss_of_node(pod: &Value) -> bool {
+fn tolerates_loss_of_node(pod: &Pod) -> bool {
     toleration(pod, "node.kubernetes.io/unreachable", "NoExecute")
-        .is_some_and(|toleration| toleration["tolerationSeconds"].is_null())
+        .is_some_and(|toleration| toleration.toleration_seconds.is_none())
 }
 
 /// Returns the refusal if several pods that stay exceed a budget together. A dry run judges only a single pod.
 ///
 /// `version` is that of the API `policy`.
 pub(super) fn exceeded_budget(
-    budget: &Value,
+    budget: &PodDisruptionBudget,
     version: &str,
     pods: &[DrainedPod],
 ) -> Option<String> {
-    let (namespace, name) = watch::key(budget);
+    let Metadata { namespace, name, .. } = &budget.metadata;
     let covered: Vec<_> = pods
         .iter()
-        .filter(|pod| pod.is_disrupted_later() && pod.namespace == namespace)
-        .filter(|pod| selects(&budget["spec"]["selector"], version, &pod.labels))
+        .filter(|pod| pod.is_disrupted_later() && pod.namespace == *namespace)
+        .filter(|pod| selects(budget.spec.selector.as_ref(), version, &pod.labels))
         .collect();
     let [first, _, ..] = covered[..] else { return None };
-    let allowed = budget["status"]["disruptionsAllowed"].as_u64().unwrap_or_default();
-    (covered.len() as u64 > allowed).then(|| {
+    let allowed = usize::try_from(budget.status.disruptions_allowed).unwrap_or_default();
+    (covered.len() > allowed).then(|| {
         format!(
             "pod {namespace}/{}: {} pods of the disruption budget {name} cannot be moved, and it allows {allowed}",
             first.name,
@@ -144,30 +141,36 @@ pub(super) fn exceeded_budget(
     })
 }
 
-fn selects(selector: &Value, version: &str, labels: &Value) -> bool {
-    let equal = selector["matchLabels"].as_object().into_iter().flatten();
-    let equal = equal.map(|(key, value)| labels[key] == *value);
-    let expressions = items(&selector["matchExpressions"]).map(|expression| {
-        let label = &labels[text(&expression["key"])];
-        let is_listed = items(&expression["values"]).any(|value| value == label);
-        match text(&expression["operator"]) {
-            "In" => is_listed,
-            "NotIn" => !is_listed,
-            "DoesNotExist" => label.is_null(),
-            _ => !label.is_null(),
-        }
-    });
+/// A selector with an unknown operator counts as a match, so that its budget is respected.
+fn selects(selector: Option<&LabelSelector>, version: &str, labels: &Labels) -> bool {
+    let Some(selector) = selector else { return false };
     // An empty selector has all pods in `v1`, and none in `v1beta1` (KEP-85).
-    let empty = selector.is_object() && version != "v1beta1";
-    equal.chain(expressions).reduce(|all, one| all && one).unwrap_or(empty)
+    if *selector == LabelSelector::default() {
+        return version != "v1beta1";
+    }
+    Selector::read(selector).map_or(true, |selector| selector.matches(labels))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::PodTreatment::{Block, Evict, Keep};
     use super::*;
+    use crate::api::parse;
+
+    fn drained(pod: &Value) -> DrainedPod {
+        DrainedPod::of(parse(pod).unwrap(), false).unwrap()
+    }
+
+    fn treatment(pod: &Value, stays_off: bool) -> Option<PodTreatment> {
+        super::treatment(&parse(pod).unwrap(), stays_off)
+    }
+
+    fn selects(selector: &Value, version: &str, labels: &Value) -> bool {
+        let selector: Option<LabelSelector> = parse(selector).unwrap();
+        super::selects(selector.as_ref(), version, &parse(labels).unwrap())
+    }
 
     /// Returns a ready pod. An empty `kind` stands for no controller.
     fn pod(kind: &str, tolerations: &Value) -> Value {
@@ -182,10 +185,11 @@ mod tests {
     #[test]
     fn a_plan_warns_of_a_pod_that_stays_and_of_the_budgets_that_select_it() {
         let metadata = json!({"namespace": "a", "name": "bare", "labels": {"app": "web"}});
-        let pod = DrainedPod::of(&json!({"metadata": metadata}), false).unwrap();
+        let pod = drained(&json!({"metadata": metadata}));
         let budgets = [("a", "web"), ("a", "db"), ("b", "web")].map(|(namespace, app)| {
             let spec = json!({"selector": {"matchLabels": {"app": app}}});
-            json!({"metadata": {"namespace": namespace, "name": app}, "spec": spec})
+            parse(&json!({"metadata": {"namespace": namespace, "name": app}, "spec": spec}))
+                .unwrap()
         });
         let expected = [
             "disruption budget a/web allows no eviction now, so a drain would wait",
@@ -242,8 +246,8 @@ mod tests {
                 "status": {"disruptionsAllowed": allowed},
             });
             let first = pod("ReplicaSet", &json!([{"operator": "Exists"}]));
-            let pods = [&first, second].map(|pod| DrainedPod::of(pod, false).unwrap());
-            exceeded_budget(&budget, "v1", &pods)
+            let pods = [&first, second].map(drained);
+            exceeded_budget(&parse(&budget).unwrap(), "v1", &pods)
         };
         let bare = pod("", &Value::Null);
         assert!(check(&bare, 1).unwrap().contains("2 pods of the disruption budget web"));
@@ -259,12 +263,14 @@ mod tests {
     /// The bug: the server refuses a pod with two budgets, and names neither.
     #[test]
     fn a_refusal_names_the_pod_and_its_budgets() {
-        let bare = DrainedPod::of(&pod("", &Value::Null), false).unwrap();
+        let bare = drained(&pod("", &Value::Null));
         let budgets = [("one", "web"), ("other", "db"), ("two", "web")].map(|(name, app)| {
             json!({"metadata": {"name": name}, "spec": {"selector": {"matchLabels": {"app": app}}}})
         });
-        let names: Vec<_> =
-            budgets.iter().filter_map(|budget| bare.budget_name(budget, "v1")).collect();
+        let names: Vec<_> = budgets
+            .iter()
+            .filter_map(|budget| bare.budget_name(&parse(budget).unwrap(), "v1"))
+            .collect();
         assert_eq!(bare.refusal("no", &names), "pod a/p (disruption budgets: one, two): no");
         assert_eq!(bare.refusal("no", &[]), "pod a/p: no");
     }

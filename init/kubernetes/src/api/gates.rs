@@ -1,46 +1,43 @@
 //! Compares an object with a gate of a rollout.
 
+use muster_kubernetes_objects::{ApiGroup, ApiResource, ApiResourceList};
 use muster_types::gate::{Gate, GateTest};
 use muster_types::text::sanitize_within;
 use serde_json::Value;
 
-use super::{KubernetesApiClient, items, text};
+use super::{ApiError, KubernetesApiClient};
+use crate::json::{items, text};
 
 /// Bytes of a value in a reason.
 const MAX_SHOWN: usize = 200;
 
 /// Returns the reason why a gate is closed. One whose object cannot be read is closed.
 pub async fn check(client: &mut KubernetesApiClient, gate: &Gate) -> Result<(), String> {
-    let mut get = async |path: String| client.get(&path).await.map_err(|error| error.to_string());
+    let failed = |error: ApiError| error.to_string();
     let base = if gate.group.is_empty() {
         "/api/v1".to_owned()
     } else {
-        let group = get(format!("/apis/{}", gate.group))
-            .await
-            .map_err(|why| format!("its group: {why}"))?;
-        format!("/apis/{}", text(&group["preferredVersion"]["groupVersion"]))
+        let group = client.get::<ApiGroup>(&format!("/apis/{}", gate.group)).await;
+        let group = group.map_err(|why| format!("its group: {why}"))?;
+        format!("/apis/{}", group.preferred_version.group_version)
     };
-    let listed = get(base.clone()).await?;
-    let is_named = |one: &&Value| {
-        !text(&one["name"]).contains('/')
-            && ["name", "kind"]
-                .iter()
-                .any(|key| text(&one[key]).eq_ignore_ascii_case(&gate.resource))
+    let ApiResourceList { resources } = client.get(&base).await.map_err(failed)?;
+    let is_named = |one: &&ApiResource| {
+        !one.name.contains('/')
+            && [&one.name, &one.kind].iter().any(|name| name.eq_ignore_ascii_case(&gate.resource))
     };
-    let resource = items(&listed["resources"])
-        .find(is_named)
-        .ok_or("its group has no such resource; write RESOURCE.GROUP")?;
-    let within = match (resource["namespaced"] == true, &gate.namespace) {
+    let resource = resources.iter().find(is_named);
+    let resource = resource.ok_or("its group has no such resource; write RESOURCE.GROUP")?;
+    let within = match (resource.namespaced, &gate.namespace) {
         (true, Some(namespace)) => format!("/namespaces/{namespace}"),
         (true, None) => return Err("it needs a namespace: RESOURCE/NAMESPACE/NAME".to_owned()),
         (false, _) => String::new(),
     };
-    compare(
-        &get(format!("{base}{within}/{}/{}", text(&resource["name"]), gate.name)).await?,
-        &gate.test,
-    )
+    let path = format!("{base}{within}/{}/{}", resource.name, gate.name);
+    compare(&client.get(&path).await.map_err(failed)?, &gate.test)
 }
 
+/// The object may be of any kind, so nothing is known about the types in its status.
 fn compare(object: &Value, test: &GateTest) -> Result<(), String> {
     let status = &object["status"];
     let (found, wanted, observed) = match test {

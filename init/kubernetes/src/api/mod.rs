@@ -16,10 +16,11 @@ pub mod nodes;
 pub mod pod_security;
 pub mod rbac;
 pub mod secrets;
+pub(crate) mod selector;
 #[cfg(test)]
 mod tests;
 mod transport;
 pub mod watch;
 
+pub(crate) use client::parse;
 pub use client::{ApiError, KubernetesApiClient, WriteVerb};
-pub(crate) use client::{items, text};

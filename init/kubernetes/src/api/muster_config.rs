@@ -1,12 +1,14 @@
 //! The MusterConfig object: its definition, its status, and the Secrets to which it refers.
 
 use data_encoding::BASE64;
+use muster_kubernetes_objects::{AnyObject, DockerConfig, Secret};
 use muster_types::UnixMillis;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::watch::WatchedResource;
-use super::{ApiError, KubernetesApiClient, WriteVerb, items, text};
+use super::{ApiError, KubernetesApiClient, WriteVerb, parse};
+use crate::json::{items, text};
 
 const DEFINITION: &str = include_str!("muster_config.yaml");
 const DEFINITION_PATH: &str =
@@ -18,13 +20,13 @@ pub const SECRET_NAMESPACE: &str = "muster-system";
 
 /// Changes with the object's `spec`. Only a trigger: a cache may be older than a restore of etcd.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Generation(Option<i64>);
+pub struct Generation(i64);
 
 impl WatchedResource for Generation {
     const PATHS: &[&str] = &["/apis/muster.internal/v1alpha1/musterconfigs"];
 
     fn read(object: &Value) -> Self {
-        Self(object["metadata"]["generation"].as_i64())
+        Self(parse::<AnyObject>(object).unwrap_or_default().metadata.generation)
     }
 }
 
@@ -36,18 +38,15 @@ pub async fn define(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
 
 /// Reads the object from etcd; `None` if there is none.
 pub async fn read(client: &mut KubernetesApiClient) -> Result<Option<Value>, ApiError> {
-    match client.get(PATH).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        read => read.map(Some),
-    }
+    client.find(PATH).await
 }
 
 /// Returns the time at which Kubernetes has first used this etcd's data. A backup keeps it.
 pub async fn data_created_at(
     client: &mut KubernetesApiClient,
 ) -> Result<Option<UnixMillis>, ApiError> {
-    let namespace: Value = client.get("/api/v1/namespaces/kube-system").await?;
-    let created = text(&namespace["metadata"]["creationTimestamp"]).parse::<jiff::Timestamp>();
+    let namespace: AnyObject = client.get("/api/v1/namespaces/kube-system").await?;
+    let created = namespace.metadata.creation_timestamp.parse::<jiff::Timestamp>();
     Ok(created.ok().map(|time| UnixMillis::from_millis(time.as_millisecond())))
 }
 
@@ -66,29 +65,27 @@ pub async fn secret(
     {
         return Ok(missing);
     }
-    let secret =
-        match client.get(&format!("/api/v1/namespaces/{SECRET_NAMESPACE}/secrets/{name}")).await {
-            Err(error) if error.is_not_found() => return Ok(missing),
-            read => read?,
-        };
-    Ok(decode(&secret["data"][key]).map_or(missing, Ok))
+    let path = format!("/api/v1/namespaces/{SECRET_NAMESPACE}/secrets/{name}");
+    let mut secret: Secret = client.find(&path).await?.unwrap_or_default();
+    let value = secret.data.remove(key).flatten();
+    Ok(value.as_deref().and_then(decode).map_or(missing, Ok))
 }
 
-fn decode(value: &Value) -> Option<String> {
-    String::from_utf8(BASE64.decode(value.as_str()?.as_bytes()).ok()?).ok()
+fn decode(base64: &str) -> Option<String> {
+    String::from_utf8(BASE64.decode(base64.as_bytes()).ok()?).ok()
 }
 
 /// Returns the user and the password for a registry from the text of a `.dockerconfigjson`.
 pub fn registry_login(config: &str, registry: &str) -> Option<(String, String)> {
-    let config: Value = serde_json::from_str(config).ok()?;
+    let config: DockerConfig = serde_json::from_str(config).ok()?;
     let is_for = |server: &str| {
         let host = server.rsplit("://").next().and_then(|rest| rest.split('/').next());
         host.is_some_and(|host| host == registry || host.strip_prefix("index.") == Some(registry))
     };
-    let (_, entry) = config["auths"].as_object()?.iter().find(|(server, _)| is_for(server))?;
-    let joined = decode(&entry["auth"]).unwrap_or_default();
+    let (_, entry) = config.auths.iter().find(|(server, _)| is_for(server))?;
+    let joined = decode(&entry.auth).unwrap_or_default();
     let (user, password) =
-        joined.split_once(':').or(entry["username"].as_str().zip(entry["password"].as_str()))?;
+        joined.split_once(':').or(entry.username.as_deref().zip(entry.password.as_deref()))?;
     Some((user.to_owned(), password.to_owned()))
 }
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_kubernetes_objects::{Metadata, Taint};
 use serde_json::{Value, json};
-
-use super::client::text;
 
 /// Annotation with the taints that Muster has set, each as `KEY:EFFECT`.
 const OWN_TAINTS: &str = "muster.internal/taints";
@@ -18,16 +17,9 @@ const MAX_RECORDED: usize = 256;
 /// The taints and annotations of one node in the configuration.
 #[derive(Debug, Clone, Default)]
 pub struct NodeExtras {
+    /// Its key and its effect identify a taint.
     pub taints: Vec<Taint>,
     pub annotations: BTreeMap<String, String>,
-}
-
-/// A taint. Its key and its effect identify it.
-#[derive(Debug, Clone)]
-pub struct Taint {
-    pub key: String,
-    pub value: String,
-    pub effect: &'static str,
 }
 
 impl NodeExtras {
@@ -35,16 +27,15 @@ impl NodeExtras {
     /// records, so only a key that `was_configured` is removed.
     pub(super) fn apply(
         &self,
-        node: &Value,
+        node: &Metadata,
         patch: &mut Value,
-        taints: &mut Vec<Value>,
+        taints: &mut Vec<Taint>,
         was_configured: &impl Fn(&str) -> bool,
     ) {
-        let present = &node["metadata"]["annotations"];
         let recorded =
-            |record: &str| text(&present[record]).split_terminator(',').take(MAX_RECORDED);
+            |record: &str| node.annotation(record).split_terminator(',').take(MAX_RECORDED);
         let mut annotate = |key: &str, value: Option<&String>| {
-            if present[key] != json!(value) {
+            if node.annotations.get(key) != value {
                 patch["metadata"]["annotations"][key] = json!(value);
             }
         };
@@ -53,25 +44,23 @@ impl NodeExtras {
             annotate(key, self.annotations.get(key));
         }
         let keys: Vec<_> = self.annotations.keys().cloned().collect();
-        let ids: Vec<_> =
-            self.taints.iter().map(|taint| format!("{}:{}", taint.key, taint.effect)).collect();
+        let id_of = |taint: &Taint| format!("{}:{}", taint.key, taint.effect);
+        let ids: Vec<_> = self.taints.iter().map(id_of).collect();
         for (record, entries) in [(OWN_ANNOTATIONS, &keys), (OWN_TAINTS, &ids)] {
             annotate(record, Some(&entries.join(",")).filter(|list| !list.is_empty()));
         }
 
-        let id_of = |taint: &Value| format!("{}:{}", text(&taint["key"]), text(&taint["effect"]));
         taints.retain(|taint| {
             let id = id_of(taint);
             ids.contains(&id)
                 || !recorded(OWN_TAINTS).any(|own| own == id)
-                || !was_configured(text(&taint["key"]))
+                || !was_configured(&taint.key)
         });
-        for (Taint { key, value, effect }, id) in self.taints.iter().zip(&ids) {
-            let desired = json!({"key": key, "value": value, "effect": effect});
+        for (desired, id) in self.taints.iter().zip(&ids) {
             match taints.iter_mut().find(|taint| id_of(taint) == *id) {
-                Some(found) if text(&found["value"]) == value => {}
-                Some(found) => *found = desired,
-                None => taints.push(desired),
+                Some(found) if found.value == desired.value => {}
+                Some(found) => found.clone_from(desired),
+                None => taints.push(desired.clone()),
             }
         }
     }
@@ -80,6 +69,7 @@ impl NodeExtras {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parse;
 
     /// Returns the patched annotations and the taints.
     fn applied(
@@ -87,16 +77,17 @@ mod tests {
         (annotations, taints): &(Value, Value),
         was_configured: bool,
     ) -> (Value, Value) {
-        let (mut patch, mut taints) = (Value::Null, taints.as_array().unwrap().clone());
-        let node = json!({"metadata": {"annotations": annotations}});
+        let mut patch = Value::Null;
+        let mut taints = parse(taints).unwrap();
+        let node = parse(&json!({"annotations": annotations})).unwrap();
         extras.apply(&node, &mut patch, &mut taints, &|_| was_configured);
-        (patch["metadata"]["annotations"].take(), taints.into())
+        (patch["metadata"]["annotations"].take(), json!(taints))
     }
 
     #[test]
     fn only_what_muster_has_set_is_changed_and_removed() {
-        let extras = |value: &str, effect| NodeExtras {
-            taints: vec![Taint { key: "gpu".to_owned(), value: value.to_owned(), effect }],
+        let extras = |value: &str, effect: &str| NodeExtras {
+            taints: vec![Taint::new("gpu", value, effect)],
             annotations: [("rack".to_owned(), "7".to_owned())].into(),
         };
         let taint =

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use muster_kubernetes_objects::{Condition, Node, Taint};
 use muster_types::Subnet;
 use muster_types::limits::MAX_VERSION;
 use muster_types::name::is_operator_name;
 use muster_types::text::{sanitize, sanitize_within};
 use serde_json::{Value, json};
 
-use super::client::{ApiError, KubernetesApiClient, items, text};
+use super::client::{ApiError, KubernetesApiClient, parse};
 use super::node_extras::NodeExtras;
 use super::watch::WatchedResource;
 
@@ -68,25 +69,25 @@ impl WatchedResource for KubernetesNode {
     const PATHS: &[&str] = &[PATH];
 
     fn read(object: &Value) -> Self {
-        let addresses =
-            items(&object["status"]["addresses"]).filter(|one| one["type"] == "InternalIP");
-        let addresses = addresses.filter_map(|one| text(&one["address"]).parse().ok());
-        let pods = items(&object["spec"]["podCIDRs"]).filter_map(|one| text(one).parse().ok());
+        let node: Node = parse(object).unwrap_or_default();
+        let addresses = node.status.addresses.iter().filter(|one| one.r#type == "InternalIP");
+        let addresses = addresses.filter_map(|one| one.address.parse().ok());
+        let pods = node.spec.pod_cidrs.iter().filter_map(|one| one.parse().ok());
         Self {
-            created: text(&object["metadata"]["creationTimestamp"]).to_owned(),
             pods: pods.take(FAMILIES).collect(),
             addresses: addresses.take(FAMILIES).collect(),
-            problem: problem(object),
-            kubelet_version: version(object, "kubeletVersion"),
-            is_cordoned: is_cordoned(object),
-            shortage: shortage(object),
+            problem: problem(&node),
+            kubelet_version: version(&node.status.node_info.kubelet_version),
+            is_cordoned: node.spec.unschedulable,
+            shortage: shortage(&node),
+            created: node.metadata.creation_timestamp,
         }
     }
 }
 
 /// Returns what a Node has so little of that Kubernetes keeps new pods away from it.
-pub fn shortage(node: &Value) -> Option<&'static str> {
-    items(&node["spec"]["taints"]).find_map(|taint| match text(&taint["key"]) {
+pub fn shortage(node: &Node) -> Option<&'static str> {
+    node.spec.taints.iter().find_map(|taint| match taint.key.as_str() {
         "node.kubernetes.io/disk-pressure" => Some("disk space"),
         "node.kubernetes.io/memory-pressure" => Some("memory"),
         "node.kubernetes.io/pid-pressure" => Some("process ids"),
@@ -94,16 +95,16 @@ pub fn shortage(node: &Value) -> Option<&'static str> {
     })
 }
 
-/// Returns a version from the status of a Node.
-fn version(node: &Value, field: &str) -> String {
-    sanitize_within(text(&node["status"]["nodeInfo"][field]), MAX_VERSION)
+/// Makes a version from the status of a Node safe to show.
+fn version(reported: &str) -> String {
+    sanitize_within(reported, MAX_VERSION)
 }
 
 /// Returns the reason why a Node is not ready.
-fn problem(node: &Value) -> Option<String> {
-    match items(&node["status"]["conditions"]).find(|condition| condition["type"] == "Ready") {
-        Some(ready) if ready["status"] == "True" => None,
-        Some(ready) => Some(sanitize(text(&ready["message"]))),
+fn problem(node: &Node) -> Option<String> {
+    match Condition::find(&node.status.conditions, "Ready") {
+        Some(ready) if ready.is_true() => None,
+        Some(ready) => Some(sanitize(&ready.message)),
         None => Some("it has no status yet".to_owned()),
     }
 }
@@ -123,14 +124,14 @@ pub async fn summaries(
     client: &mut KubernetesApiClient,
 ) -> Result<BTreeMap<String, NodeSummary>, ApiError> {
     let mut all = BTreeMap::new();
-    let keep = |node: &Value| {
+    let keep = |node: Node| {
         let summary = NodeSummary {
-            problem: problem(node),
-            cordon: CordonOwner::of(node),
-            kubelet_version: version(node, "kubeletVersion"),
-            runtime_version: version(node, "containerRuntimeVersion"),
+            problem: problem(&node),
+            cordon: CordonOwner::of(&node),
+            kubelet_version: version(&node.status.node_info.kubelet_version),
+            runtime_version: version(&node.status.node_info.container_runtime_version),
         };
-        all.insert(text(&node["metadata"]["name"]).to_owned(), summary);
+        all.insert(node.metadata.name, summary);
     };
     client.list(PATH, keep).await?;
     Ok(all)
@@ -141,10 +142,8 @@ pub async fn kubelet_version(
     client: &mut KubernetesApiClient,
     name: &muster_types::NodeName,
 ) -> Result<Option<String>, ApiError> {
-    match client.get(&format!("{PATH}/{name}")).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        node => Ok(Some(version(&node?, "kubeletVersion"))),
-    }
+    let node = client.find::<Node>(&format!("{PATH}/{name}")).await?;
+    Ok(node.map(|node| version(&node.status.node_info.kubelet_version)))
 }
 
 /// The owner of a cordon.
@@ -160,10 +159,9 @@ pub enum CordonOwner {
 
 impl CordonOwner {
     /// Returns `None` for a Node that takes new pods.
-    pub fn of(node: &Value) -> Option<Self> {
-        let annotations = &node["metadata"]["annotations"];
-        let operator = text(&annotations[CORDONED_BY]);
-        is_cordoned(node).then(|| match annotations.get(OWN_CORDON) {
+    pub fn of(node: &Node) -> Option<Self> {
+        let operator = node.metadata.annotation(CORDONED_BY);
+        node.spec.unschedulable.then(|| match node.metadata.annotations.get(OWN_CORDON) {
             Some(_) => Self::Rollout,
             None if is_operator_name(operator) => Self::Operator(operator.to_owned()),
             None => Self::Other,
@@ -185,10 +183,10 @@ impl DesiredNode {
     ///
     /// A kubelet can forge the annotations of its Node. So a label is removed only if `was_configured`, or if
     /// it is [`CONTROL_PLANE`].
-    pub fn patch(&self, node: &Value, was_configured: impl Fn(&str) -> bool) -> Option<Value> {
+    pub fn patch(&self, node: &Node, was_configured: impl Fn(&str) -> bool) -> Option<Value> {
         let mut patch = Value::Null;
-        let (metadata, spec) = (&node["metadata"], &node["spec"]);
-        let owned = text(&metadata["annotations"][OWN_LABELS]);
+        let Node { metadata, spec, .. } = node;
+        let owned = metadata.annotation(OWN_LABELS);
         let mut former =
             owned.split_terminator(',').filter(|name| !self.labels.contains_key(*name));
         for name in former
@@ -197,9 +195,9 @@ impl DesiredNode {
             .filter(|name| *name == CONTROL_PLANE || was_configured(name))
             .chain(self.labels.keys().map(String::as_str))
         {
-            let desired = json!(self.labels.get(name));
-            if metadata["labels"][name] != desired {
-                patch["metadata"]["labels"][name] = desired;
+            let desired = self.labels.get(name);
+            if metadata.labels.get(name) != desired {
+                patch["metadata"]["labels"][name] = json!(desired);
             }
         }
         let names =
@@ -207,52 +205,51 @@ impl DesiredNode {
         if names != owned {
             patch["metadata"]["annotations"][OWN_LABELS] = names.into();
         }
-        let must_change = |annotation, is_set: bool, is_desired| {
-            if is_desired { !is_set } else { metadata["annotations"].get(annotation).is_some() }
+        let must_change = |annotation: &str, is_set: bool, is_desired| {
+            if is_desired { !is_set } else { metadata.annotations.contains_key(annotation) }
         };
-        if must_change(OWN_CORDON, is_cordoned(node), self.is_cordoned) {
+        if must_change(OWN_CORDON, spec.unschedulable, self.is_cordoned) {
             patch["metadata"]["annotations"][OWN_CORDON] =
                 json!(self.is_cordoned.then_some("true"));
             patch["spec"]["unschedulable"] = self.is_cordoned.into();
         }
         // Otherwise the next cordon by kubectl would be shown as that operator's.
-        if !is_cordoned(node) && metadata["annotations"].get(CORDONED_BY).is_some() {
+        if !spec.unschedulable && metadata.annotations.contains_key(CORDONED_BY) {
             patch["metadata"]["annotations"][CORDONED_BY] = Value::Null;
         }
-        let taint = json!({"key": CONTROL_PLANE, "effect": "NoSchedule"});
-        let is_it =
-            |found: &Value| found["key"] == taint["key"] && found["effect"] == taint["effect"];
-        let mut taints: Vec<_> =
-            items(&spec["taints"]).filter(|found| found["key"] != STARTUP_TAINT).collect();
-        if must_change(OWN_TAINT, items(&spec["taints"]).any(is_it), self.is_tainted) {
+        let taint = Taint::new(CONTROL_PLANE, "", "NoSchedule");
+        let is_it = |found: &Taint| found.key == taint.key && found.effect == taint.effect;
+        let mut taints = spec.taints.clone();
+        taints.retain(|found| found.key != STARTUP_TAINT);
+        if must_change(OWN_TAINT, spec.taints.iter().any(is_it), self.is_tainted) {
             patch["metadata"]["annotations"][OWN_TAINT] = json!(self.is_tainted.then_some("true"));
             taints.retain(|found| !is_it(found));
-            taints.extend(self.is_tainted.then_some(&taint));
+            taints.extend(self.is_tainted.then_some(taint));
         }
-        let mut taints = taints.into_iter().cloned().collect();
-        self.extras.apply(node, &mut patch, &mut taints, &was_configured);
-        if !items(&spec["taints"]).eq(&taints) {
+        self.extras.apply(metadata, &mut patch, &mut taints, &was_configured);
+        if taints != spec.taints {
             patch["spec"]["taints"] = json!(taints);
         }
         if patch.is_null() {
             return None;
         }
-        patch["metadata"]["resourceVersion"] = metadata["resourceVersion"].clone();
+        patch["metadata"]["resourceVersion"] = json!(metadata.resource_version);
         Some(patch)
     }
-}
-
-pub(super) fn is_cordoned(node: &Value) -> bool {
-    node["spec"]["unschedulable"] == true
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn read(node: &Value) -> Node {
+        parse(node).unwrap()
+    }
+
     #[test]
     fn a_node_under_pressure_has_a_shortage() {
-        let node = |key: &str| json!({"spec": {"taints": [{"key": CONTROL_PLANE}, {"key": key}]}});
+        let node =
+            |key: &str| read(&json!({"spec": {"taints": [{"key": CONTROL_PLANE}, {"key": key}]}}));
         assert_eq!(shortage(&node("node.kubernetes.io/disk-pressure")), Some("disk space"));
         assert_eq!(shortage(&node("node.kubernetes.io/memory-pressure")), Some("memory"));
         assert_eq!(shortage(&node("example.com/gpu")), None);
@@ -267,7 +264,7 @@ mod tests {
         for is_set in [true, false] {
             let desired =
                 DesiredNode { is_tainted: is_set, is_cordoned: is_set, ..DesiredNode::default() };
-            assert_eq!(desired.patch(&node, |_| true), None);
+            assert_eq!(desired.patch(&read(&node), |_| true), None);
         }
     }
 
@@ -276,10 +273,10 @@ mod tests {
         let taints = |key: &str| json!([{"key": key, "effect": "NoSchedule"}]);
         let registered = json!({"spec": {"taints": taints(STARTUP_TAINT)}});
         let tainted = DesiredNode { is_tainted: true, ..DesiredNode::default() };
-        let replaced = tainted.patch(&registered, |_| true).unwrap();
+        let replaced = tainted.patch(&read(&registered), |_| true).unwrap();
         assert_eq!(replaced["spec"]["taints"], taints(CONTROL_PLANE));
         for node in [registered, replaced] {
-            let patch = DesiredNode::default().patch(&node, |_| true).unwrap();
+            let patch = DesiredNode::default().patch(&read(&node), |_| true).unwrap();
             assert_eq!(patch["spec"]["taints"], json!([]));
         }
     }
@@ -293,12 +290,12 @@ mod tests {
         // The patch has every field of this node, so it is the patched node.
         let node = desired
             .patch(
-                &json!({"metadata": {"resourceVersion": "7"}, "spec": {"taints": other}}),
+                &read(&json!({"metadata": {"resourceVersion": "7"}, "spec": {"taints": other}})),
                 |_| true,
             )
             .unwrap();
-        assert_eq!(desired.patch(&node, |_| true), None);
-        let forged = DesiredNode::default().patch(&node, |_| false).unwrap();
+        assert_eq!(desired.patch(&read(&node), |_| true), None);
+        let forged = DesiredNode::default().patch(&read(&node), |_| false).unwrap();
         assert!(forged["metadata"]["labels"].is_null(), "{forged}");
         let undone = json!({
             "metadata": {
@@ -308,15 +305,16 @@ mod tests {
             },
             "spec": {"unschedulable": false, "taints": other},
         });
-        assert_eq!(DesiredNode::default().patch(&node, |_| true), Some(undone));
+        assert_eq!(DesiredNode::default().patch(&read(&node), |_| true), Some(undone));
     }
 
     /// The bug: a worker that took the name of a removed control-plane node, and so its Node, kept that label.
     #[test]
     fn the_label_of_the_control_plane_follows_the_role() {
         let labels = [(CONTROL_PLANE.to_owned(), String::new())].into();
-        let node = DesiredNode { labels, ..DesiredNode::default() }.patch(&json!({}), |_| false);
-        let patch = DesiredNode::default().patch(&node.unwrap(), |_| false).unwrap();
+        let node =
+            DesiredNode { labels, ..DesiredNode::default() }.patch(&Node::default(), |_| false);
+        let patch = DesiredNode::default().patch(&read(&node.unwrap()), |_| false).unwrap();
         assert_eq!(patch["metadata"]["labels"], json!({CONTROL_PLANE: null}));
     }
 
@@ -325,9 +323,9 @@ mod tests {
     fn many_labels_are_removed_by_several_patches() {
         let labels = (0..=MAX_LABELS).map(|number| (format!("a{number:03}"), String::new()));
         let desired = DesiredNode { labels: labels.collect(), ..DesiredNode::default() };
-        let mut node = desired.patch(&json!({}), |_| true).unwrap();
+        let mut node = desired.patch(&Node::default(), |_| true).unwrap();
         for removed in [MAX_LABELS, 1] {
-            let patch = DesiredNode::default().patch(&node, |_| true).unwrap();
+            let patch = DesiredNode::default().patch(&read(&node), |_| true).unwrap();
             assert_eq!(patch["metadata"]["labels"].as_object().unwrap().len(), removed);
             node["metadata"]["annotations"] = patch["metadata"]["annotations"].clone();
         }

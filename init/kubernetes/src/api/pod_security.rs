@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use muster_kubernetes_objects::AnyObject;
 use muster_types::kubernetes::API_SERVER;
-use serde_json::{Value, json};
+use serde_json::json;
 use tracing::info;
 
-use super::client::{ApiError, KubernetesApiClient, WriteVerb, text};
+use super::client::{ApiError, KubernetesApiClient, WriteVerb};
 use crate::spec::NodeSpec;
 
 /// Name of the admission plugin.
@@ -34,10 +35,9 @@ pub fn is_configured(spec: &NodeSpec) -> bool {
 /// Returns the namespaces in which the default would hold.
 pub async fn unlabelled(client: &mut KubernetesApiClient) -> Result<Vec<String>, ApiError> {
     let mut names = Vec::new();
-    let keep = |namespace: &Value| {
-        let metadata = &namespace["metadata"];
-        if metadata["labels"][ENFORCE_LABEL].is_null() && metadata["name"] != EXEMPT_NAMESPACE {
-            names.push(text(&metadata["name"]).to_owned());
+    let keep = |AnyObject { metadata }| {
+        if !metadata.labels.contains_key(ENFORCE_LABEL) && metadata.name != EXEMPT_NAMESPACE {
+            names.push(metadata.name);
         }
     };
     client.list(NAMESPACES, keep).await?;
@@ -93,8 +93,5 @@ fn config_map(name: &str) -> String {
 }
 
 async fn exists(client: &mut KubernetesApiClient, path: &str) -> Result<bool, ApiError> {
-    match client.get(path).await {
-        Err(error) if error.is_not_found() => Ok(false),
-        found => found.map(|_| true),
-    }
+    Ok(client.find::<AnyObject>(path).await?.is_some())
 }

@@ -1,9 +1,10 @@
 //! The role bindings that Muster adds to those of Kubernetes.
 
+use muster_kubernetes_objects::RbacObject;
 use muster_types::kubernetes::PROXY;
 use serde_json::json;
 
-use super::client::{ApiError, KubernetesApiClient, WriteVerb};
+use super::client::{ApiError, KubernetesApiClient, WriteVerb, parse};
 use super::pod_security;
 
 const API: &str = "rbac.authorization.k8s.io";
@@ -33,7 +34,7 @@ pub async fn apply(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
         });
         let path = path_of(group);
         // A webhook that is down refuses even a change without effect.
-        if !client.get(&path).await.is_ok_and(|found| found["subjects"] == binding["subjects"]) {
+        if client.get::<RbacObject>(&path).await.ok() != parse(&binding) {
             client.change(WriteVerb::Apply, &path, &binding).await?;
         }
     }
@@ -61,19 +62,14 @@ pub async fn grant_policy_reads(
         "subjects": [{"apiGroup": API, "kind": "User", "name": format!("system:{PROXY}")}],
     });
     let role = json!({"kind": "ClusterRole", "rules": rules});
-    for (collection, part, mut object) in
-        [("clusterroles", "rules", role), ("clusterrolebindings", "subjects", binding)]
-    {
+    for (collection, mut object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
         object["apiVersion"] = format!("{API}/v1").into();
         object["metadata"] = json!({"name": NAME});
         let path = format!("/apis/{API}/v1/{collection}/{NAME}");
-        let found = match client.get(&path).await {
-            Err(error) if error.is_not_found() => None,
-            found => Some(found?),
-        };
+        let found = client.find::<RbacObject>(&path).await?;
         if !is_granted && found.is_some() {
             client.change(WriteVerb::Delete, &path, &json!({})).await?;
-        } else if is_granted && found.is_none_or(|found| found[part] != object[part]) {
+        } else if is_granted && found != parse(&object) {
             client.change(WriteVerb::Apply, &path, &object).await?;
         }
     }

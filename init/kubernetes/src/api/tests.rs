@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use muster_kubernetes_objects::AnyObject;
 use muster_pki::authority::{Authority, AuthorityKind};
 use muster_pki::leaf::{CertificateProfile, KeyPair, issue};
 use muster_types::ClusterId;
@@ -19,7 +20,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::watch::{self, WatchCache, WatchedResource};
-use super::{ApiError, KubernetesApiClient, text};
+use super::{ApiError, KubernetesApiClient};
+use crate::json::text;
 use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec};
 
 #[derive(Debug, PartialEq)]
@@ -251,8 +253,11 @@ async fn a_call_waits_for_a_busy_server_but_not_for_long_and_a_probe_not_at_all(
         server.asked("/readyz").await.reply(500, "retry-after: 1\r\n", checks).await;
     };
     let calls = async {
-        assert_eq!(client.get("/a").await.unwrap(), 7);
-        assert_eq!(client.get("/b").await.unwrap_err().to_string(), "429 Too Many Requests: No; b");
+        assert_eq!(client.get::<u32>("/a").await.unwrap(), 7);
+        assert_eq!(
+            client.get::<u32>("/b").await.unwrap_err().to_string(),
+            "429 Too Many Requests: No; b"
+        );
         let error = client.probe("/readyz", Duration::from_mins(1)).await.unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -263,10 +268,25 @@ async fn a_call_waits_for_a_busy_server_but_not_for_long_and_a_probe_not_at_all(
 }
 
 #[tokio::test]
+async fn an_object_that_cannot_be_read_hides_no_other_of_a_list() {
+    let (server, mut client) = Server::start().await;
+    let script = async {
+        let items = [object("a", 1), json!({"metadata": {"labels": 7}}), object("b", 1)];
+        let page = json!({"metadata": {"continue": "next"}, "items": items});
+        server.asked("/things").await.reply(200, "", &page.to_string()).await;
+        server.asked("continue=next").await.reply(200, "", r#"{"items": null}"#).await;
+    };
+    let mut names = Vec::new();
+    let list = client.list("/things", |object: AnyObject| names.push(object.metadata.name));
+    tokio::join!(Box::pin(script), Box::pin(list)).1.unwrap();
+    assert_eq!(names, ["a", "b"]);
+}
+
+#[tokio::test]
 async fn a_server_of_another_authority_gets_no_request() {
     let (server, mut client) = Server::start().await;
     let accept = async { authority().0.accept(server.listener.accept().await.unwrap().0).await };
-    let (accepted, reply) = tokio::join!(Box::pin(accept), Box::pin(client.get("/a")));
+    let (accepted, reply) = tokio::join!(Box::pin(accept), Box::pin(client.get::<u32>("/a")));
     assert!(accepted.is_err());
     assert!(
         matches!(&reply, Err(ApiError::NoAnswer(why)) if why.contains("certificate")),

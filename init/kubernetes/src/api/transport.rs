@@ -15,6 +15,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt as _};
+use muster_kubernetes_objects::Status;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -158,8 +159,7 @@ impl Transport {
 
 /// Wraps the body of a failure that is JSON but no `Status`, such as kube-proxy's. `kube` would read it as an empty one.
 fn with_status(status: StatusCode, body: Bytes) -> Bytes {
-    let is_other =
-        || serde_json::from_slice::<serde_json::Value>(&body).is_ok_and(|it| it["code"].is_null());
+    let is_other = || serde_json::from_slice::<Status>(&body).is_ok_and(|it| it.code.is_none());
     if status.is_success() || !is_other() {
         return body;
     }

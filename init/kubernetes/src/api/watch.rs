@@ -10,6 +10,7 @@ use futures::StreamExt as _;
 use kube::core::{DynamicResourceScope, ObjectMeta};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Resource};
+use muster_kubernetes_objects::IdentifiedObject;
 use muster_types::backoff::Backoff;
 use serde::Deserialize;
 use serde_json::Value;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use super::client::{ApiError, KubernetesApiClient, text};
+use super::client::{ApiError, KubernetesApiClient, parse};
 use super::transport::PAGE;
 
 /// Seconds after which the server ends a watch. One that is silent for longer is dead.
@@ -75,7 +76,7 @@ pub trait WatchedResource: PartialEq + Sized {
     /// Paths of the collection, the newest version first.
     const PATHS: &[&str];
 
-    /// Reads an object. Leaves out what it cannot read.
+    /// Reads an object. One that cannot be read counts as empty, so the watch goes on for the others.
     fn read(object: &Value) -> Self;
 }
 
@@ -252,7 +253,8 @@ struct Object {
 
 impl From<Value> for Object {
     fn from(json: Value) -> Self {
-        let resource_version = json["metadata"]["resourceVersion"].as_str().map(str::to_owned);
+        let IdentifiedObject { metadata } = parse(&json).unwrap_or_default();
+        let resource_version = metadata.resource_version;
         Self { meta: ObjectMeta { resource_version, ..ObjectMeta::default() }, json }
     }
 }
@@ -292,7 +294,8 @@ impl Resource for Object {
     }
 }
 
-pub(super) fn key(object: &Value) -> (String, String) {
-    let metadata = &object["metadata"];
-    (text(&metadata["namespace"]).to_owned(), text(&metadata["name"]).to_owned())
+/// Returns the namespace and the name of an object.
+pub(crate) fn key(object: &Value) -> (String, String) {
+    let IdentifiedObject { metadata } = parse(object).unwrap_or_default();
+    (metadata.namespace, metadata.name)
 }

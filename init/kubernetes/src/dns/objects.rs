@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
+use muster_kubernetes_objects as objects;
 use muster_types::dns::DNS_PORT;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::api::parse;
 use crate::api::watch::WatchedResource;
-use crate::api::{items, text};
 
 /// A service. A headless one has neither addresses nor an external name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +58,12 @@ impl WatchedResource for Service {
     const PATHS: &[&str] = &["/api/v1/services"];
 
     fn read(object: &Value) -> Self {
-        let spec = &object["spec"];
-        let addresses = [&spec["clusterIP"]].into_iter().chain(items(&spec["clusterIPs"]).skip(1));
+        let objects::Service { spec, .. } = parse(object).unwrap_or_default();
+        let addresses = [&spec.cluster_ip].into_iter().chain(spec.cluster_ips.iter().skip(1));
         Self {
-            addresses: addresses.filter_map(|address| text(address).parse().ok()).collect(),
-            external_name: (spec["type"] == "ExternalName")
-                .then(|| text(&spec["externalName"]).to_owned()),
-            ports: ports(&spec["ports"]),
+            addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
+            external_name: (spec.r#type == "ExternalName").then_some(spec.external_name),
+            ports: ports(&spec.ports),
         }
     }
 }
@@ -76,27 +76,23 @@ impl WatchedResource for EndpointSlice {
     ];
 
     fn read(object: &Value) -> Self {
+        let slice: objects::EndpointSlice = parse(object).unwrap_or_default();
+        let mut endpoints = Vec::new();
         // The API defines an unknown readiness as ready.
-        let ready =
-            items(&object["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        let all = ready.flat_map(|one| items(&one["addresses"]).map(move |address| (one, address)));
-        let endpoints = all.filter_map(|(endpoint, address)| {
-            let address: IpAddr = text(address).parse().ok()?;
-            let dashed = || address.to_string().replace(['.', ':'], "-");
-            Some((endpoint["hostname"].as_str().map_or_else(dashed, str::to_owned), address))
-        });
-        Self {
-            service: text(&object["metadata"]["labels"]["kubernetes.io/service-name"]).to_owned(),
-            endpoints: endpoints.collect(),
-            ports: ports(&object["ports"]),
+        for endpoint in slice.endpoints.iter().filter(|one| one.conditions.ready != Some(false)) {
+            for address in endpoint.addresses.iter().filter_map(|one| one.parse::<IpAddr>().ok()) {
+                let dashed = || address.to_string().replace(['.', ':'], "-");
+                endpoints.push((endpoint.hostname.clone().unwrap_or_else(dashed), address));
+            }
         }
+        Self { service: slice.service().to_owned(), endpoints, ports: ports(&slice.ports) }
     }
 }
 
-fn ports(list: &Value) -> Vec<NamedPort> {
-    let port = |port: &Value| {
-        let labels = format!("_{}._{}", text(&port["name"]), text(&port["protocol"]));
-        Some(NamedPort { labels, number: port["port"].as_u64()?.try_into().ok()? })
+fn ports(list: &[objects::ServicePort]) -> Vec<NamedPort> {
+    let port = |port: &objects::ServicePort| {
+        let labels = format!("_{}._{}", port.name, port.protocol.as_deref().unwrap_or_default());
+        Some(NamedPort { labels, number: port.port?.try_into().ok()? })
     };
-    items(list).filter_map(port).collect()
+    list.iter().filter_map(port).collect()
 }

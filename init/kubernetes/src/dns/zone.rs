@@ -13,8 +13,7 @@ use serde_json::Value;
 use super::lookup::{Lookup, MAX_TTL, RecordSet, TTL, absolute, below};
 use super::objects::{EndpointSlice, Service};
 use super::service::ServiceNames;
-use crate::api::text;
-use crate::api::watch::{WatchedObjects, WatchedResource};
+use crate::api::watch::{self, WatchedObjects, WatchedResource};
 use crate::spec::dns_address;
 
 /// The cluster's zone, and the reverse names of its addresses. It is an index of the objects; a query makes its records.
@@ -193,6 +192,5 @@ fn pod(name: &Name, dashed: &str, kind: RecordType) -> Option<RecordSet> {
 }
 
 fn read<T: WatchedResource>(object: &Value) -> ((String, String), T) {
-    let field = |name: &str| text(&object["metadata"][name]).to_owned();
-    ((field("namespace"), field("name")), T::read(object))
+    (watch::key(object), T::read(object))
 }

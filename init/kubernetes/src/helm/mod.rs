@@ -136,7 +136,7 @@ async fn prepare_namespace(
 ) -> Result<(), ApiError> {
     let found = client.ensure_namespace(&chart.namespace).await?;
     match &chart.pod_security {
-        Some(level) if found["metadata"]["labels"][POD_SECURITY] != **level => {
+        Some(level) if found.metadata.label(POD_SECURITY) != &level[..] => {
             let (path, label) =
                 (format!("/api/v1/namespaces/{}", chart.namespace), json!({POD_SECURITY: level}));
             client.change(WriteVerb::Merge, &path, &json!({"metadata": {"labels": label}})).await

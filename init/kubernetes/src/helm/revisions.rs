@@ -1,11 +1,12 @@
 //! The revisions of a release, from the labels of Helm's Secrets, and the step that follows from them.
 
 use data_encoding::HEXLOWER;
+use muster_kubernetes_objects::AnyObject;
 use muster_types::kubernetes::HelmChart;
 use ring::digest::SHA256;
 use serde_json::json;
 
-use crate::api::{ApiError, KubernetesApiClient, WriteVerb, items, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 
 /// Has the digest of the chart and the values that Muster has asked for.
 pub(super) const DIGEST_LABEL: &str = "muster.internal/digest";
@@ -54,15 +55,14 @@ pub(super) async fn read(
     chart: &HelmChart,
 ) -> Result<Vec<Revision>, ApiError> {
     let path = format!("{}?labelSelector=owner%3Dhelm,name%3D{}", secrets(chart), chart.name);
-    let list = client.list_metadata(&path).await?;
-    let mut all: Vec<_> = items(&list["items"]).map(|secret| &secret["metadata"]).collect();
-    all.sort_by_key(|secret| text(&secret["labels"]["version"]).parse::<u64>().ok());
-    let revision = |secret: &serde_json::Value| Revision {
-        secret: text(&secret["name"]).to_owned(),
-        resource_version: text(&secret["resourceVersion"]).to_owned(),
-        status: text(&secret["labels"]["status"]).to_owned(),
-        digest: text(&secret["labels"][DIGEST_LABEL]).to_owned(),
-        run: text(&secret["labels"][RUN_LABEL]).to_owned(),
+    let mut all = client.list_metadata(&path).await?.items;
+    all.sort_by_key(|secret| secret.metadata.label("version").parse::<u64>().ok());
+    let revision = |AnyObject { metadata }| Revision {
+        status: metadata.label("status").to_owned(),
+        digest: metadata.label(DIGEST_LABEL).to_owned(),
+        run: metadata.label(RUN_LABEL).to_owned(),
+        secret: metadata.name,
+        resource_version: metadata.resource_version,
     };
     Ok(all.into_iter().map(revision).collect())
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use hyper::StatusCode;
+use muster_kubernetes_objects::{AnyObject, VersionInfo};
 use muster_types::kubernetes::{ObjectName, object_text};
-use serde::Deserialize;
 use serde_json::json;
 use tracing::{info, warn};
 
@@ -67,20 +67,6 @@ impl ManifestProblems {
 
 /// Reads the text of the manifest with this name. All texts together may not fit into memory.
 pub type TextReader<'a> = &'a (dyn Fn(&str) -> BoxFuture<'static, Result<String, String>> + Sync);
-
-/// The part of the API's reply that is read. As a tree, a whole object takes up to a hundred times its size.
-#[derive(Deserialize)]
-struct Applied {
-    metadata: AppliedMetadata,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct AppliedMetadata {
-    #[serde(default)]
-    uid: String,
-    deletion_timestamp: Option<String>,
-}
 
 /// One pass over the manifests.
 struct Pass<'a> {
@@ -216,7 +202,7 @@ impl Pass<'_> {
                 format!("{status}; `kubectl apply --server-side --dry-run=server` shows the reason")
             }
             ChangeError::Api(ApiError::NoAnswer(why)) => {
-                self.client.get("/version").await.map(|_| why)?
+                self.client.get::<VersionInfo>("/version").await.map(|_| why)?
             }
             error => error.to_string(),
         };
@@ -230,12 +216,9 @@ impl Pass<'_> {
             .path(self.client, &object.name)
             .await?
             .ok_or(ChangeError::UnknownKind)?;
-        let present = match self.client.get_as::<Applied>(&path).await {
-            Err(error) if error.is_not_found() => None,
-            found => Some(found?.metadata.uid),
-        };
+        let present = self.client.find::<AnyObject>(&path).await?.map(|found| found.metadata.uid);
         let mut is_new = present.is_none();
-        let Applied { metadata } =
+        let AnyObject { metadata } =
             match (self.client.send(WriteVerb::Apply, &path, text).await, present) {
                 // Most of a Job cannot be changed.
                 (
@@ -257,9 +240,9 @@ impl Pass<'_> {
     }
 
     /// Deletes the object with this id and creates it again, unless the API would refuse the new one.
-    async fn replace(&mut self, path: &str, uid: &str, text: &str) -> Result<Applied, ApiError> {
+    async fn replace(&mut self, path: &str, uid: &str, text: &str) -> Result<AnyObject, ApiError> {
         let collection = path.rsplit_once('/').unwrap_or_default().0;
-        match self.client.send::<Applied>(WriteVerb::Validate, collection, text).await {
+        match self.client.send::<AnyObject>(WriteVerb::Validate, collection, text).await {
             Err(error) if !error.is_conflict() => return Err(error),
             _ => {}
         }

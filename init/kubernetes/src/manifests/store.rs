@@ -1,10 +1,11 @@
 //! The inventory as a Secret. It names the objects that Muster may delete, so only admins may write it.
 
 use data_encoding::BASE64;
-use serde_json::{Value, json};
+use muster_kubernetes_objects::{AnyObject, Secret};
+use serde_json::json;
 
 use super::inventory::Inventory;
-use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const NAME: &str = "muster-manifests";
@@ -13,8 +14,8 @@ const NAME: &str = "muster-manifests";
 #[derive(Debug)]
 pub(super) struct StoredInventory {
     pub(super) inventory: Inventory,
-    /// Resource version of the Secret; null while there is none.
-    version: Value,
+    /// Resource version of the Secret; `None` while there is none.
+    version: Option<String>,
 }
 
 impl StoredInventory {
@@ -22,17 +23,14 @@ impl StoredInventory {
         client: &mut KubernetesApiClient,
         cluster: &str,
     ) -> Result<Self, ApiError> {
-        let mut secret = match client.get(&format!("{SECRETS}/{NAME}")).await {
-            Err(error) if error.is_not_found() => Value::Null,
-            secret => secret?,
-        };
+        let secret = client.find::<Secret>(&format!("{SECRETS}/{NAME}")).await?;
+        let encoded = secret.as_ref().and_then(|secret| secret.data.get("inventory")?.as_deref());
         // A damaged one counts as empty: every object is applied again, and none is deleted.
-        let bytes =
-            BASE64.decode(text(&secret["data"]["inventory"]).as_bytes()).unwrap_or_default();
+        let bytes = BASE64.decode(encoded.unwrap_or_default().as_bytes()).unwrap_or_default();
         let inventory = serde_json::from_slice::<Inventory>(&bytes).unwrap_or_default();
         Ok(Self {
             inventory: inventory.of_cluster(cluster),
-            version: secret["metadata"]["resourceVersion"].take(),
+            version: secret.map(|secret| secret.metadata.resource_version),
         })
     }
 
@@ -50,12 +48,11 @@ impl StoredInventory {
             "data": {"inventory": BASE64.encode(json!(new).to_string().as_bytes())},
         });
         let (verb, path) = match self.version {
-            Value::Null => (WriteVerb::Create, SECRETS.to_owned()),
-            _ => (WriteVerb::Merge, format!("{SECRETS}/{NAME}")),
+            None => (WriteVerb::Create, SECRETS.to_owned()),
+            Some(_) => (WriteVerb::Merge, format!("{SECRETS}/{NAME}")),
         };
-        let mut stored: Value = client.send(verb, &path, &secret.to_string()).await?;
-        *self =
-            Self { inventory: new.clone(), version: stored["metadata"]["resourceVersion"].take() };
+        let stored: AnyObject = client.send(verb, &path, &secret.to_string()).await?;
+        *self = Self { inventory: new.clone(), version: Some(stored.metadata.resource_version) };
         Ok(())
     }
 }

@@ -10,8 +10,8 @@ use tracing::warn;
 
 use super::links::{Link, MacAddress};
 use super::local::BRIDGE_NAME;
-use crate::api::{items, text};
 use crate::host::KubernetesHost;
+use crate::json::{items, text};
 use crate::program;
 
 /// Has a file for each interface of a pod. Its name begins with that of the network.

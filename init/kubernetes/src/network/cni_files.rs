@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::attachments::{NETWORK_NAME, remove_torn_records};
 use super::local::BRIDGE_NAME;
-use crate::api::items;
 use crate::host::{
     CNI_CONFIG, CNI_CONFIG_DIR, CNI_PLUGIN_DIRS, CNI_PLUGINS, KubernetesHost, USUAL_CNI_CONFIG_DIR,
 };
+use crate::json::items;
 
 fn paths() -> [PathBuf; 2] {
     [CNI_CONFIG_DIR, USUAL_CNI_CONFIG_DIR].map(|dir| Path::new(dir).join(CNI_CONFIG))

@@ -7,8 +7,8 @@ use rustix::net::{
 };
 use serde_json::Value;
 
-use crate::api::items;
 use crate::host::KubernetesHost;
+use crate::json::items;
 use crate::program;
 
 /// The output of a command `list`, without the elements of sets (libnftables-json(5)).

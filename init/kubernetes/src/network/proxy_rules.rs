@@ -8,8 +8,8 @@ use muster_types::kubernetes::ClusterNetwork;
 
 use super::firewall::{filter_of, iptables};
 use super::nft::{self, Listing};
-use crate::api::text;
 use crate::host::KubernetesHost;
+use crate::json::text;
 
 /// Time that a new process has for its first rules. It doubles after each restart that has brought none.
 const FIRST_PATIENCE: Duration = Duration::from_secs(30);

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{items, text};
 use crate::host::LEASE_DIR;
+use crate::json::{items, text};
 use crate::network::BridgePort;
 
 /// Has a file of libcni for each sandbox, with the arguments that the runtime has passed.

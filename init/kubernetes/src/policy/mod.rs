@@ -13,7 +13,6 @@ mod owners;
 mod ranges;
 mod rules;
 mod script;
-mod selector;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use muster_kubernetes_objects::{
+    self as objects, AnyObject, ContainerPort, IntOrString, Labels, PolicyPeer, PolicyPort,
+    PolicyRule, PolicySpec,
+};
 use muster_types::Subnet;
 use muster_types::text::quoted;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::ranges::Addresses;
-use super::selector::{Labels, Selector, labels};
+use crate::api::parse;
+use crate::api::selector::Selector;
 use crate::api::watch::WatchedResource;
-use crate::api::{items, text};
 
 /// A namespace, as policies select it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +27,7 @@ impl WatchedResource for Namespace {
     const PATHS: &[&str] = &["/api/v1/namespaces"];
 
     fn read(object: &Value) -> Self {
-        Self { labels: labels(&object["metadata"]["labels"]) }
+        Self { labels: parse::<AnyObject>(object).unwrap_or_default().metadata.labels }
     }
 }
 
@@ -44,29 +49,22 @@ impl WatchedResource for Pod {
     const PATHS: &[&str] = &["/api/v1/pods"];
 
     fn read(object: &Value) -> Self {
-        let (metadata, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
-        let has_addresses = spec["hostNetwork"] != true
-            && !["Succeeded", "Failed"].contains(&text(&status["phase"]));
-        let addresses = items(&status["podIPs"]).filter(|_| has_addresses);
-        let sidecars = items(&spec["initContainers"])
-            .filter(|container| container["restartPolicy"] == "Always");
-        let ports = items(&spec["containers"]).chain(sidecars).flat_map(|one| items(&one["ports"]));
-        let named = |port: &Value| {
-            let protocol = Protocol::read(&port["protocol"]).ok()?;
-            Some((
-                port["name"].as_str()?.to_owned(),
-                protocol,
-                number(&port["containerPort"]).ok()?,
-            ))
+        let pod: objects::Pod = parse(object).unwrap_or_default();
+        let has_addresses = !pod.spec.host_network && !pod.has_ended();
+        let addresses = pod.status.pod_ips.iter().filter(|_| has_addresses);
+        let ports = pod.spec.containers.iter().chain(pod.sidecars()).flat_map(|one| &one.ports);
+        let named = |port: &ContainerPort| {
+            let protocol = Protocol::read(port.protocol.as_deref()).ok()?;
+            Some((port.name.clone()?, protocol, number(port.container_port).ok()?))
         };
-        let mirrored = metadata["annotations"]["kubernetes.io/config.mirror"].as_str();
+        let mirrored = pod.metadata.annotations.get("kubernetes.io/config.mirror");
         Self {
-            uid: mirrored.unwrap_or(text(&metadata["uid"])).to_owned(),
-            node: text(&spec["nodeName"]).to_owned(),
-            labels: labels(&metadata["labels"]),
-            addresses: addresses.filter_map(|entry| text(&entry["ip"]).parse().ok()).collect(),
+            uid: mirrored.unwrap_or(&pod.metadata.uid).clone(),
+            addresses: addresses.filter_map(|entry| entry.ip.parse().ok()).collect(),
             ports: ports.filter_map(named).collect(),
-            is_terminating: !metadata["deletionTimestamp"].is_null(),
+            is_terminating: pod.metadata.deletion_timestamp.is_some(),
+            node: pod.spec.node_name,
+            labels: pod.metadata.labels,
         }
     }
 }
@@ -84,8 +82,8 @@ impl Protocol {
         [Self::Tcp, Self::Udp, Self::Sctp].into_iter().find(|known| *known as u32 == number)
     }
 
-    fn read(name: &Value) -> Result<Self, String> {
-        match name.as_str().unwrap_or("TCP") {
+    fn read(name: Option<&str>) -> Result<Self, String> {
+        match name.unwrap_or("TCP") {
             "TCP" => Ok(Self::Tcp),
             "UDP" => Ok(Self::Udp),
             "SCTP" => Ok(Self::Sctp),
@@ -150,15 +148,16 @@ impl WatchedResource for NetworkPolicy {
     const PATHS: &[&str] = &["/apis/networking.k8s.io/v1/networkpolicies"];
 
     fn read(object: &Value) -> Self {
-        let spec = &object["spec"];
-        let types = directions(spec);
+        let read =
+            objects::NetworkPolicy::deserialize(object).map_err(|why| quoted(&why.to_string()));
+        let types =
+            read.as_ref().map_err(String::clone).and_then(|policy| directions(&policy.spec));
+        let spec = read.unwrap_or_default().spec;
         let [has_ingress, has_egress] = types.clone().unwrap_or([true; 2]);
-        let pods = Selector::read(&spec["podSelector"]);
-        let rules = |list: &str, peers: &str| -> Result<Vec<Rule>, String> {
-            items(&spec[list]).map(|rule| read_rule(rule, peers)).collect()
-        };
-        let ingress = has_ingress.then(|| rules("ingress", "from")).transpose();
-        let egress = has_egress.then(|| rules("egress", "to")).transpose();
+        let pods = Selector::read(&spec.pod_selector);
+        let rules = |list: &[PolicyRule]| list.iter().map(read_rule).collect::<Result<Vec<_>, _>>();
+        let ingress = has_ingress.then(|| rules(&spec.ingress)).transpose();
+        let egress = has_egress.then(|| rules(&spec.egress)).transpose();
         match types.and_then(|_| Ok((pods.clone()?, ingress?, egress?))) {
             Ok((pods, ingress, egress)) => Self { pods, ingress, egress, problem: None },
             Err(problem) => Self {
@@ -172,30 +171,31 @@ impl WatchedResource for NetworkPolicy {
 }
 
 /// Returns whether a policy isolates for ingress, and for egress.
-fn directions(spec: &Value) -> Result<[bool; 2], String> {
+fn directions(spec: &PolicySpec) -> Result<[bool; 2], String> {
     const KNOWN: [&str; 2] = ["Ingress", "Egress"];
-    let types: Vec<_> = items(&spec["policyTypes"]).map(text).collect();
+    let types: Vec<_> = spec.policy_types.iter().map(String::as_str).collect();
     match types.iter().find(|name| !KNOWN.contains(name)) {
         Some(other) => Err(format!("the policy type {} is unknown", quoted(other))),
-        None if types.is_empty() => Ok([true, items(&spec["egress"]).len() > 0]),
+        None if types.is_empty() => Ok([true, !spec.egress.is_empty()]),
         None => Ok(KNOWN.map(|name| types.contains(&name))),
     }
 }
 
-fn read_rule(rule: &Value, peers: &str) -> Result<Rule, String> {
+fn read_rule(rule: &PolicyRule) -> Result<Rule, String> {
     Ok(Rule {
-        peers: items(&rule[peers]).map(read_peer).collect::<Result<_, _>>()?,
-        ports: items(&rule["ports"]).map(read_port).collect::<Result<_, _>>()?,
+        peers: rule.peers.iter().map(read_peer).collect::<Result<_, _>>()?,
+        ports: rule.ports.iter().map(read_port).collect::<Result<_, _>>()?,
     })
 }
 
-fn read_peer(peer: &Value) -> Result<Peer, String> {
-    let [block, namespaces, pods] = ["ipBlock", "namespaceSelector", "podSelector"]
-        .map(|key| peer[key].is_object().then(|| &peer[key]));
-    match (block, namespaces.or(pods)) {
+fn read_peer(peer: &PolicyPeer) -> Result<Peer, String> {
+    let namespaces = peer.namespace_selector.as_ref();
+    let pods = peer.pod_selector.as_ref();
+    match (&peer.ip_block, namespaces.or(pods)) {
         (Some(block), None) => {
-            let exceptions = items(&block["except"]).map(subnet).collect::<Result<Vec<_>, _>>()?;
-            Ok(Peer::Block(Addresses::of_block(subnet(&block["cidr"])?, &exceptions)))
+            let exceptions: Result<Vec<_>, _> =
+                block.except.iter().map(|one| subnet(one)).collect();
+            Ok(Peer::Block(Addresses::of_block(subnet(&block.cidr)?, &exceptions?)))
         }
         (None, Some(_)) => Ok(Peer::Pods {
             namespaces: namespaces.map(Selector::read).transpose()?,
@@ -206,28 +206,29 @@ fn read_peer(peer: &Value) -> Result<Peer, String> {
 }
 
 /// Host bits may be set. The API also accepts leading zeros and IPv4 in IPv6, which programs read differently.
-fn subnet(cidr: &Value) -> Result<Subnet, String> {
-    let read = text(cidr).split_once('/').and_then(|(address, bits)| {
+fn subnet(cidr: &str) -> Result<Subnet, String> {
+    let read = cidr.split_once('/').and_then(|(address, bits)| {
         let address = address.parse().ok().filter(|ip: &IpAddr| ip.to_canonical() == *ip)?;
         Subnet::containing(address, bits.parse().ok()?)
     });
-    read.ok_or_else(|| format!("{} is not a CIDR such as 10.0.0.0/24", quoted(text(cidr))))
+    read.ok_or_else(|| format!("{} is not a CIDR such as 10.0.0.0/24", quoted(cidr)))
 }
 
-fn read_port(entry: &Value) -> Result<(Protocol, Port), String> {
-    let port = match (&entry["port"], &entry["endPort"]) {
-        (Value::Null, Value::Null) => Port::Range(0, u16::MAX),
-        (Value::String(name), Value::Null) => Port::Named(name.clone()),
-        (only, Value::Null) => Port::Range(number(only)?, number(only)?),
-        (first, last) if number(first)? <= number(last)? => {
-            Port::Range(number(first)?, number(last)?)
+fn read_port(entry: &PolicyPort) -> Result<(Protocol, Port), String> {
+    let port = match (&entry.port, entry.end_port) {
+        (None, None) => Port::Range(0, u16::MAX),
+        (Some(IntOrString::String(name)), None) => Port::Named(name.clone()),
+        (Some(IntOrString::Int(first)), Some(last)) if last < *first => {
+            return Err("an endPort is below its port".to_owned());
         }
-        _ => return Err("an endPort is below its port".to_owned()),
+        (Some(IntOrString::Int(first)), last) => {
+            Port::Range(number(*first)?, number(last.unwrap_or(*first))?)
+        }
+        (_, Some(_)) => return Err("an endPort needs the number of a port".to_owned()),
     };
-    Ok((Protocol::read(&entry["protocol"])?, port))
+    Ok((Protocol::read(entry.protocol.as_deref())?, port))
 }
 
-fn number(port: &Value) -> Result<u16, String> {
-    let read = port.as_u64().and_then(|number| number.try_into().ok());
-    read.ok_or_else(|| format!("{} is not the number of a port", quoted(&port.to_string())))
+fn number(port: i64) -> Result<u16, String> {
+    port.try_into().map_err(|_| format!("{port} is not the number of a port"))
 }

@@ -38,7 +38,7 @@ fn inputs(spec: &Value) -> PolicyInputs {
         node: "near".to_owned(),
         policies: [(key("x", "p"), NetworkPolicy::read(&json!({"spec": spec})))].into(),
         pods: [(key("x", "a"), pod("1", "near", None))].into(),
-        namespaces: [(key("", "x"), Namespace::read(&Value::Null))].into(),
+        namespaces: [(key("", "x"), Namespace::read(&json!({})))].into(),
         subnets: subnets
             .map(|(node, subnet)| (node.to_owned(), vec![subnet.parse().unwrap()]))
             .into(),
@@ -131,6 +131,8 @@ fn a_policy_that_cannot_be_rendered_denies_and_is_reported() {
         (port(json!({"protocol": "ICMP"})), "protocol"),
         (port(json!({"port": 9, "endPort": 8})), "endPort"),
         (port(json!({"port": "web", "endPort": 8})), "number of a port"),
+        (port(json!({"port": 70_000})), "number of a port"),
+        (json!({"ingress": [{"from": "all"}]}), "invalid type"),
         (json!({"policyTypes": ["Sideways"], "ingress": [{}]}), "policy type"),
         (
             json!({"podSelector": {"matchExpressions": [{"operator": "Gt"}]}, "ingress": [{}]}),

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use muster_kubernetes_objects::Pod;
 use muster_types::error::chain;
-use serde_json::Value;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::pre_stop;
-use crate::api::{items, text};
 use crate::cri::{Container, ContainerClient};
 
 const POD_UID: &str = "io.kubernetes.pod.uid";
@@ -31,13 +30,10 @@ const CRITICAL: i64 = 2_000_000_000;
 pub(super) struct LateContainers(BTreeSet<[String; 2]>);
 
 impl LateContainers {
-    pub(super) fn add(&mut self, pod: &Value) {
-        let (spec, uid) = (&pod["spec"], text(&pod["metadata"]["uid"]));
-        let is_critical = spec["priority"].as_i64() >= Some(CRITICAL);
-        let sidecars =
-            items(&spec["initContainers"]).filter(|one| one["restartPolicy"] == "Always");
-        let late = sidecars.chain(items(&spec["containers"]).filter(|_| is_critical));
-        self.0.extend(late.map(|one| [uid, text(&one["name"])].map(str::to_owned)));
+    pub(super) fn add(&mut self, pod: &Pod) {
+        let is_critical = pod.spec.priority >= CRITICAL;
+        let late = pod.sidecars().chain(pod.spec.containers.iter().filter(|_| is_critical));
+        self.0.extend(late.map(|one| [pod.metadata.uid.clone(), one.name.clone()]));
     }
 
     pub(super) fn contains(&self, container: &Container) -> bool {
@@ -71,11 +67,12 @@ mod tests {
     fn sidecars_and_critical_pods_stop_last() {
         let mut late = LateContainers::default();
         for (uid, priority) in [("plain", 0), ("critical", CRITICAL)] {
-            late.add(&json!({"metadata": {"uid": uid}, "spec": {
+            let pod = json!({"metadata": {"uid": uid}, "spec": {
                 "priority": priority,
                 "initContainers": [{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}],
                 "containers": [{"name": "main"}],
-            }}));
+            }});
+            late.add(&crate::api::parse(&pod).unwrap());
         }
         for (uid, name, is_late) in [
             ("plain", "main", false),

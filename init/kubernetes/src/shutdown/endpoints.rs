@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use muster_kubernetes_objects::{EndpointSlice, Metadata, Pod};
 use muster_types::UnixMillis;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::containers::LateContainers;
-use crate::api::{ApiError, KubernetesApiClient, WriteVerb, items, nodes, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb, nodes};
 use crate::spec::{KeyFile, SpecReceiver};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,18 +35,15 @@ impl Withdrawal {
         let node = specs.borrow().name.clone();
         let mut kubelet = KubernetesApiClient::local(specs, KeyFile::KubeletClient);
         let mut ready = Vec::new();
-        let keep = |pod: &Value| {
-            self.late.add(pod);
-            let is_ready = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
-            if items(&pod["status"]["conditions"]).any(is_ready) {
-                ready.push(
-                    ["namespace", "name", "uid"].map(|key| text(&pod["metadata"][key]).to_owned()),
-                );
+        let keep = |pod: Pod| {
+            self.late.add(&pod);
+            if pod.has_condition("Ready") {
+                ready.push(pod.metadata);
             }
         };
         kubelet.list(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"), keep).await?;
         let (status, mut outcome) = (not_ready(now), Ok(()));
-        for [namespace, name, uid] in ready {
+        for Metadata { namespace, name, uid, .. } in ready {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/status");
             match kubelet.change(WriteVerb::StrategicMerge, &path, &status).await {
                 Ok(()) => self.changed.entry(namespace).or_default().extend([uid]),
@@ -65,7 +63,7 @@ impl Withdrawal {
             let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
             loop {
                 let mut is_served = false;
-                proxy.list(&path, |slice| is_served |= serves(slice, pods)).await?;
+                proxy.list(&path, |slice| is_served |= serves(&slice, pods)).await?;
                 if !is_served {
                     break;
                 }
@@ -87,11 +85,10 @@ fn not_ready(now: UnixMillis) -> Value {
 }
 
 /// Returns true if the slice counts one of these pods as serving. With `publishNotReadyAddresses`, `ready` never changes.
-fn serves(slice: &Value, pods: &BTreeSet<String>) -> bool {
-    items(&slice["endpoints"]).any(|endpoint| {
-        let conditions = &endpoint["conditions"];
-        pods.contains(text(&endpoint["targetRef"]["uid"]))
-            && *conditions.get("serving").unwrap_or(&conditions["ready"]) == true
+fn serves(slice: &EndpointSlice, pods: &BTreeSet<String>) -> bool {
+    slice.endpoints.iter().any(|endpoint| {
+        pods.contains(&endpoint.target_ref.uid)
+            && endpoint.conditions.serving.or(endpoint.conditions.ready) == Some(true)
     })
 }
 
@@ -110,7 +107,8 @@ mod tests {
         ] {
             let slice =
                 json!({"endpoints": [{"targetRef": {"uid": uid}, "conditions": conditions}]});
-            assert_eq!(serves(&slice, &["own".to_owned()].into()), is_served, "{slice}");
+            let read = crate::api::parse(&slice).unwrap();
+            assert_eq!(serves(&read, &["own".to_owned()].into()), is_served, "{slice}");
         }
     }
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use muster_kubernetes_objects::Lease;
 use muster_units::logs::ProcessLog;
 use muster_units::units::ProgramVersion;
 use muster_units::units::UnitHealth::{self, Healthy, Silent, Waiting};
-use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
@@ -21,7 +21,7 @@ use super::launch::Launcher;
 use super::pod_start::PodStartCheck;
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
-use crate::api::{ApiError, KubernetesApiClient, rbac, text};
+use crate::api::{ApiError, KubernetesApiClient, rbac};
 use crate::host::CONTAINERD_SOCKET;
 use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
 
@@ -40,7 +40,7 @@ pub(super) struct Prober {
     /// Time at which the part of the check that is not repeated at every probe last passed.
     proven_at: Option<Instant>,
     /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
-    first_renewal: Option<Value>,
+    first_renewal: Option<String>,
     /// Only containerd uses it.
     pod_start: PodStartCheck,
 }
@@ -117,15 +117,12 @@ impl Prober {
             self.nodes.borrow().as_ref().map(|nodes| nodes.get(&(String::new(), name)).cloned());
         let node = node.ok_or_else(|| Waiting("no API server has answered yet".to_owned()))?;
         if self.proven_at.is_none() {
-            let renewal =
-                match KubernetesApiClient::local(&self.launcher.specs, KeyFile::KubeletClient)
-                    .get(&path)
-                    .await
-                {
-                    Ok(lease) => lease["spec"]["renewTime"].clone(),
-                    Err(error) if error.is_not_found() => Value::Null,
-                    Err(error) => return Err(Waiting(format!("cannot read its lease: {error}"))),
-                };
+            let mut client =
+                KubernetesApiClient::local(&self.launcher.specs, KeyFile::KubeletClient);
+            let lease = client.find::<Lease>(&path).await;
+            let lease =
+                lease.map_err(|error| Waiting(format!("cannot read its lease: {error}")))?;
+            let renewal = lease.unwrap_or_default().spec.renew_time;
             let is_renewed = *self.first_renewal.get_or_insert_with(|| renewal.clone()) != renewal;
             let start = *self.launcher.started_at.borrow();
             self.proven_at = (is_renewed || is_after_start(&renewal, start)).then(Instant::now);
@@ -167,8 +164,8 @@ fn check_evidence(
 }
 
 /// Returns true if a time that kubelet has written is after its start. Both are from this machine's clock.
-fn is_after_start(time: &Value, start: Option<SystemTime>) -> bool {
-    let both = text(time).parse::<jiff::Timestamp>().ok().zip(start);
+fn is_after_start(time: &str, start: Option<SystemTime>) -> bool {
+    let both = time.parse::<jiff::Timestamp>().ok().zip(start);
     both.is_some_and(|(time, start)| SystemTime::try_from(time).is_ok_and(|time| time > start))
 }
 
@@ -183,10 +180,10 @@ mod tests {
     #[test]
     fn the_first_renewal_of_a_kubelet_counts_however_soon_it_comes() {
         let start = "2026-01-01T00:00:00.5Z".parse::<jiff::Timestamp>().unwrap().try_into().ok();
-        let (before, after) =
-            (json!("2026-01-01T00:00:00.499000Z"), json!("2026-01-01T00:00:00.501000Z"));
-        assert!(is_after_start(&after, start) && !is_after_start(&before, start));
-        assert!(!is_after_start(&Value::Null, start) && !is_after_start(&after, None));
+        let before = "2026-01-01T00:00:00.499000Z";
+        let after = "2026-01-01T00:00:00.501000Z";
+        assert!(is_after_start(after, start) && !is_after_start(before, start));
+        assert!(!is_after_start("", start) && !is_after_start(after, None));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use muster_files::{PRIVATE_MODE, create_private_directory, replace_if_changed};
+use muster_kubernetes_objects::VersionInfo;
 use muster_types::error::chain;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, CommandLineFlags, KUBELET, PROXY, SCHEDULER,
@@ -199,11 +200,11 @@ impl Launcher {
         for server in self.balancer.other_servers() {
             let tls = Some((API_SERVER_NAME, KeyFile::AdminClient));
             let mut client = KubernetesApiClient::new(&self.specs, server, tls);
-            replies.spawn(async move { client.get("/version").await });
+            replies.spawn(async move { client.get::<VersionInfo>("/version").await });
         }
         loop {
             if let Ok(Ok(reply)) = replies.join_next().await? {
-                return reply["gitVersion"].as_str()?.strip_prefix('v')?.parse().ok();
+                return reply.git_version.strip_prefix('v')?.parse().ok();
             }
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, SystemTime};
 
+use muster_kubernetes_objects::Lease;
 use muster_types::error::chain;
 use muster_types::{NodeId, NodeName};
 use muster_units::supervisor::{ProcessPhase, ProcessStatus, SupervisorTask};
@@ -18,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::api::{ApiError, KubernetesApiClient, WriteVerb, text};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 use crate::spec::{KeyFile, SpecReceiver};
 
 /// Time without a renewal after which the process of an earlier `musterd` counts as ended. It has ended with its parent,
@@ -126,24 +127,21 @@ impl LeaseHandover {
     /// Returns false if the lease needs another look.
     async fn release(&self, client: &mut KubernetesApiClient) -> Result<bool, ApiError> {
         let path = self.path();
-        let lease = match client.get(&path).await {
-            Err(error) if error.is_not_found() => return Ok(true),
-            lease => lease?,
-        };
-        let holder = text(&lease["spec"]["holderIdentity"]);
+        let Some(lease) = client.find::<Lease>(&path).await? else { return Ok(true) };
+        let holder = lease.spec.holder_identity.as_str();
         let phase = self.process.borrow().phase;
         #[expect(clippy::disallowed_methods, reason = "compared with a time that the unit wrote")]
         let now = SystemTime::now();
         match self.names.judge(holder, phase) {
             Holder::MayRun => return Ok(true),
-            Holder::OfEarlierRun if !is_unrenewed(text(&lease["spec"]["renewTime"]), now) => {
+            Holder::OfEarlierRun if !is_unrenewed(&lease.spec.renew_time, now) => {
                 return Ok(false);
             }
             Holder::OfEarlierRun | Holder::Exited => {}
         }
         // As client-go releases one. The version keeps it from hitting a later holder.
         let released = json!({
-            "metadata": {"resourceVersion": lease["metadata"]["resourceVersion"]},
+            "metadata": {"resourceVersion": lease.metadata.resource_version},
             "spec": {"holderIdentity": "", "leaseDurationSeconds": 1},
         });
         client.change(WriteVerb::Merge, &path, &released).await?;

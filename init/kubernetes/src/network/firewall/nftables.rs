@@ -8,8 +8,8 @@ use std::io;
 use serde_json::Value;
 
 use super::rules::{AcceptRule, Chains, Effect, ListedRule};
-use crate::api::{items, text};
 use crate::host::KubernetesHost;
+use crate::json::{items, text};
 use crate::network::nft::{self, Listing};
 
 /// Adds the rules to each base chain that refuses packets by default. A table that fails holds back no other.
