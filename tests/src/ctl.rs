@@ -6,20 +6,23 @@ use std::process::{Command, Output};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-/// Returns the path of a binary under test: in `$MUSTER_BIN`, or next to the test's own.
+/// Returns the path of a binary under test: in `$MUSTER_BIN`, or in the build of the test itself.
 pub fn binary(name: &str) -> Result<PathBuf> {
-    let dir = if let Some(dir) = std::env::var_os("MUSTER_BIN") {
-        PathBuf::from(dir)
-    } else {
-        let me = std::env::current_exe()?;
-        me.parent()
-            .and_then(Path::parent)
-            .context("the test binary is in no target directory")?
-            .into()
+    let dir = match std::env::var_os("MUSTER_BIN") {
+        Some(dir) => PathBuf::from(dir),
+        None => profile_directory()?,
     };
     let path = dir.join(name);
-    ensure!(path.exists(), "{} is missing: run `cargo build` first", path.display());
+    ensure!(path.exists(), "{} is missing: run `deploy/cargo.sh build --bins`", path.display());
     Ok(path)
+}
+
+/// Returns the directory of the build that this program belongs to, such as `target/debug`.
+/// Cargo puts programs into it, and test binaries into its `build/CRATE/HASH/out`.
+pub(crate) fn profile_directory() -> Result<PathBuf> {
+    let program = std::env::current_exe()?;
+    let found = program.ancestors().find(|directory| directory.join("build").is_dir());
+    found.map(Path::to_owned).with_context(|| format!("{} is in no build", program.display()))
 }
 
 /// Exit code and output of a finished command.

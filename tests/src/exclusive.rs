@@ -1,6 +1,6 @@
 //! Shares the machine among tests. Most run next to others; a test that measures runs alone.
 //!
-//! The locks are files next to the test binaries, so they hold between the threads of one binary
+//! The locks are files in the directory of the build, so they hold between the threads of one binary
 //! (`cargo test`) and between processes (nextest). They do not bound the load of other programs.
 
 use std::cell::Cell;
@@ -9,6 +9,8 @@ use std::marker::PhantomData;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+
+use crate::ctl::profile_directory;
 
 /// Held by each test while it runs: shared, or exclusively.
 const MACHINE: &str = "muster-tests.machine.lock";
@@ -55,8 +57,7 @@ impl Drop for MachineLock {
 }
 
 fn locked(lock: fn(&File) -> std::io::Result<()>) -> Result<File> {
-    let program = std::env::current_exe()?;
-    let dir = program.parent().context("the test binary is in no directory")?;
+    let dir = profile_directory()?;
     let open = |name: &str| -> Result<File> {
         let path: &Path = &dir.join(name);
         File::create(path).with_context(|| format!("create {}", path.display()))
