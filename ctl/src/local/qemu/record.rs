@@ -1,7 +1,8 @@
 //! The settings of a cluster's virtual machines, and what they need of the host.
 
-use std::fs::File;
 use std::path::Path;
+use std::process::Command;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,11 @@ fn problems(cluster: &Path, further: &[(&str, &str)]) -> Vec<String> {
     problems
 }
 
-/// Returns true if the machines can run on the host's processor.
+/// Returns true if the machines can run on the host's processor. The first call takes up to five seconds.
 pub(crate) fn has_kvm() -> bool {
-    cfg!(target_arch = "x86_64") && File::options().read(true).write(true).open("/dev/kvm").is_ok()
+    static WORKS: LazyLock<bool> = LazyLock::new(|| {
+        let probe = Command::new("bash").args(["-c", include_str!("probe.sh")]).output();
+        probe.is_ok_and(|output| output.status.success())
+    });
+    *WORKS
 }

@@ -188,7 +188,7 @@ mod tests {
         VirtualMachine { name, address, directory: directory.to_owned() }
     }
 
-    /// The tests that boot a machine have no KVM.
+    /// The tests that boot a machine have KVM only on some hosts.
     #[test]
     fn a_machine_uses_the_processor_of_the_host_only_with_kvm() {
         let arguments = |has_kvm| vm(Path::new("/a,b")).arguments(1024, has_kvm).join(" ");
