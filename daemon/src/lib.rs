@@ -1,13 +1,13 @@
 //! musterd: composes discovery, init and pki into one node. The only crate that knows Raft.
 //!
-//! Each folder is one subject, with its controllers. A controller is a small loop that compares desired and actual
-//! state, does what is missing, and sleeps until something changes. It is correct from any initial state, even if
-//! events are lost or repeated. [`node`] starts them; [`api`] translates and authorises calls. The folders are layers:
-//! docs/design/11-code-map.md has their order.
+//! Each folder is one subject, with its controllers. A controller compares desired and actual state, and does what is
+//! missing. It is correct from any initial state, even if events are lost or repeated. [`node`] starts them; [`api`]
+//! translates and authorises calls. The folders are layers: docs/design/11-code-map.md has their order.
 
 pub mod api;
 pub mod audit;
 pub mod config;
+mod controller;
 pub mod disruption;
 pub mod etcd;
 pub mod health;
@@ -18,10 +18,13 @@ pub mod machine;
 pub mod membership;
 mod metrics;
 pub mod node;
+mod operation_error;
+mod operations;
 pub mod pki;
 pub mod process;
 pub mod raft;
 pub mod releases;
 pub mod rollout;
+mod self_management;
 pub mod startup;
 pub mod status;

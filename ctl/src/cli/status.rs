@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use clap::Args;
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::{
-    AuditEntry, BootStatus, Member, MembersReply, NodeStatusReply, OsStatus, StatusReply, Unit,
-    unit,
+    AuditEntry, BootStatus, ControllerStatus, Member, MembersReply, NodeStatusReply, OsStatus,
+    StatusReply, Unit, unit,
 };
 use muster_types::text::sanitize;
 use muster_types::wire::NOT_ASKED;
@@ -134,6 +134,33 @@ pub(super) struct NodeView {
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     os: Option<OsView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    controllers: Vec<ControllerView>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ControllerView {
+    name: String,
+    running: bool,
+    failures: u64,
+    /// `None` unless its last round has failed.
+    failing_ms: Option<u64>,
+    last_error: Option<String>,
+    last_error_ms: Option<i64>,
+}
+
+impl From<ControllerStatus> for ControllerView {
+    fn from(status: ControllerStatus) -> Self {
+        Self {
+            name: sanitize(&status.name),
+            running: status.running,
+            failures: status.failures,
+            failing_ms: status.failing_ms,
+            last_error: non_empty(sanitize(&status.last_error)),
+            last_error_ms: (status.failures > 0).then_some(status.last_error_ms),
+        }
+    }
 }
 
 /// The protection and the additions of a machine of Muster OS.
@@ -302,6 +329,7 @@ impl From<NodeStatusReply> for NodeView {
             boot: reply.boot.map(BootView::from),
             warnings: reply.machine_warnings,
             os: reply.os.map(OsView::from),
+            controllers: reply.controllers.into_iter().map(ControllerView::from).collect(),
         }
     }
 }

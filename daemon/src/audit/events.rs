@@ -1,23 +1,18 @@
-//! Records observations as events of the cluster. Every node records those about itself. The leader records its
-//! election, and the members that gossip misses or finds again.
+//! Records a node's observations about itself as events of the cluster.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_gossip::{LivenessState, LivenessView};
 use muster_messages::node::RecordEventRequest;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::RecordEvent;
-use muster_state::feature_level::EVENTS;
 use muster_state::limits::MAX_AUDIT_TEXT;
 use muster_state::{Command, ObservedEvent};
-use muster_transport::limits::RateLimiter;
 use muster_types::FeatureLevel;
 use muster_types::text::sanitize_within;
-use openraft::rt::WatchReceiver as _;
 use rand::seq::IteratorRandom as _;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -32,21 +27,14 @@ const QUEUE_CAPACITY: usize = 64;
 /// Age at which a waiting event is dropped. An event has the time at which it was recorded.
 const MAX_AGE: Duration = Duration::from_mins(10);
 
-/// Interval of retries, and of the leader's comparison with gossip.
+/// Interval of retries.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time limit for one event to be committed.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum burst of members that are recorded as down. One more follows in each [`INTERVAL`].
-const DOWN_BURST: u32 = 256;
-
 /// Runs until `stop`.
-pub async fn run(
-    node: Arc<LocalNode>,
-    liveness: watch::Receiver<LivenessView>,
-    stop: CancellationToken,
-) {
+pub async fn run(node: Arc<LocalNode>, stop: CancellationToken) {
     let (queue, mut waiting) = mpsc::channel::<(ObservedEvent, Instant)>(QUEUE_CAPACITY);
     let recording = async {
         while let Some((event, observed)) = waiting.recv().await {
@@ -58,13 +46,7 @@ pub async fn run(
             }
         }
     };
-    let all = async {
-        tokio::join!(
-            observe(node.status.clone(), queue),
-            recording,
-            lead(node.status.clone(), liveness)
-        )
-    };
+    let all = async { tokio::join!(observe(node.status.clone(), queue), recording) };
     stop.run_until_cancelled(Box::pin(all)).await;
 }
 
@@ -125,78 +107,4 @@ pub(crate) async fn record(node: &LocalNode, event: &ObservedEvent, nonce: u64) 
     let peer = node.trust.borrow().control_plane().map(|(id, _)| *id).choose(&mut rand::rng())?;
     let request = RecordEventRequest { event: encode(event), nonce };
     NodeClient::new(node.endpoint.channel(peer)).record_event(request).await.ok().map(drop)
-}
-
-/// Turns liveness into events at a limited rate. Any member can claim again and again that others are down.
-struct LivenessEvents(RateLimiter<()>);
-
-impl LivenessEvents {
-    fn new() -> Self {
-        Self(RateLimiter::new(DOWN_BURST, INTERVAL, 1))
-    }
-
-    fn next(
-        &mut self,
-        seen: LivenessState,
-        is_recorded_as_down: bool,
-        now: Instant,
-    ) -> Option<ObservedEvent> {
-        match (seen, is_recorded_as_down) {
-            (LivenessState::Down, false) => {
-                self.0.try_acquire((), now.into_std()).then_some(ObservedEvent::NodeDown)
-            }
-            (LivenessState::Alive, true) => Some(ObservedEvent::NodeUp),
-            _ => None,
-        }
-    }
-}
-
-/// Records the leader's observations while this node leads.
-async fn lead(mut status: StatusReader, liveness: watch::Receiver<LivenessView>) {
-    let Some(group) = status.wait_for_group().await else { return };
-    let (mut recorded_term, mut events) = (0, LivenessEvents::new());
-    loop {
-        group.sleep_as_leader(INTERVAL).await;
-        let (state, term) = (group.state(), group.metrics().borrow_watched().current_term);
-        if !group.is_leader() || state.feature_level() < EVENTS {
-            continue;
-        }
-        let (seen, now) = (Arc::clone(&liveness.borrow()), Instant::now());
-        let elected =
-            RecordEvent { node: group.me(), event: ObservedEvent::LeaderElected, nonce: term };
-        let mut records = Vec::from_iter((term != recorded_term).then_some(elected));
-        for node in state.members().map(|member| member.id) {
-            let own = (node == group.me()).then_some(LivenessState::Alive);
-            let Some(seen) = own.or(seen.get(&node).map(|seen| seen.state)) else { continue };
-            let event = events.next(seen, state.is_recorded_as_down(&node), now);
-            records.extend(event.map(|event| RecordEvent { node, event, nonce: rand::random() }));
-        }
-        // A leader that is cut off misses all others.
-        if records.is_empty() || group.catch_up_within(INTERVAL).await.is_err() {
-            continue;
-        }
-        for record in records {
-            match timeout(RECORD_TIMEOUT, group.propose_as_leader(Command::RecordEvent(record)))
-                .await
-            {
-                Ok(Ok(_)) => recorded_term = term,
-                _ => break,
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn claims_that_all_members_are_down_do_not_flood_the_log() {
-        let (mut events, start) = (LivenessEvents::new(), Instant::now());
-        let recorded = [0, 1, 2].map(|round| {
-            let now = start + INTERVAL * round;
-            (0..1_000).filter_map(|_| events.next(LivenessState::Down, false, now)).count()
-        });
-        assert_eq!(recorded, [256, 1, 1]);
-    }
 }

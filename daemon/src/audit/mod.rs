@@ -3,4 +3,5 @@
 pub(crate) mod deferred;
 pub mod events;
 pub mod file;
+pub(crate) mod leader_events;
 pub(crate) mod stop_notice;

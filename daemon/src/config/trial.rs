@@ -1,36 +1,36 @@
-//! Ends the trial of a configuration whose time is over, while this node leads. The state decides.
+//! Ends the trial of a configuration whose time is over. The state decides.
 
 use std::time::Duration;
 
-use muster_state::Command;
+use anyhow::Context as _;
 use muster_state::command::EndTrial;
-use muster_types::error::chain;
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use muster_state::{ClusterState, Command};
+use tracing::info;
 
+use crate::controller::{Controller, UNTIL_CHANGED};
 use crate::raft::RaftGroup;
 
-/// Interval of the check.
+/// Interval of the check during a trial.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until `stop`.
-pub async fn run(group: RaftGroup, stop: CancellationToken) {
-    while stop.run_until_cancelled(group.sleep_as_leader(POLL_INTERVAL)).await.is_some() {
-        let state = group.state();
-        let is_over = |ends_at| ends_at <= group.deadline_time();
-        if !group.is_leader() || !state.config_trial().is_some_and(|trial| is_over(trial.ends_at)) {
-            continue;
+pub(crate) struct TrialController(pub(crate) RaftGroup);
+
+impl Controller for TrialController {
+    const NAME: &'static str = "config-trial";
+
+    async fn round(&mut self) -> anyhow::Result<Duration> {
+        let state = self.0.state();
+        let Some(trial) = state.config_trial() else { return Ok(UNTIL_CHANGED) };
+        if trial.ends_at <= self.0.deadline_time() {
+            let version = state.config_version();
+            let end = Command::EndTrial(EndTrial { version });
+            self.0.propose(end).await.context("cannot end the trial of the configuration")?;
+            info!(%version, "no operator confirmed the configuration; it is reverted");
         }
-        let version = state.config_version();
-        let end = group.propose(Command::EndTrial(EndTrial { version }));
-        match stop.run_until_cancelled(end).await {
-            Some(Ok(_)) => {
-                info!(%version, "no operator confirmed the configuration; it is reverted");
-            }
-            Some(Err(error)) => {
-                debug!(error = chain(&error), "cannot end the trial of the configuration");
-            }
-            None => return,
-        }
+        Ok(POLL_INTERVAL)
+    }
+
+    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
+        state.config_trial().is_some()
     }
 }

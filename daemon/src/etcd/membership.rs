@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use futures::future::join_all;
+use muster_types::backoff::Backoff;
 use muster_units::units::etcd::client::{CallErrorKind, EtcdCallError, EtcdClient};
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::learner::LearnerWatch;
+use crate::controller::Controller;
 use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
@@ -24,45 +25,54 @@ use muster_types::etcd::{EtcdMember, EtcdMemberId};
 /// Polling interval while etcd differs from the plan.
 const CONVERGING_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Longest delay after an error. A member that is starting must not wait long for its promotion.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// Polling interval while etcd matches the plan.
 const CONVERGED_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval at which another node checks if it leads.
-const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) struct EtcdMembershipController {
+    group: RaftGroup,
+    status: StatusWriter,
+    clients: EtcdClients,
+    learner: LearnerWatch,
+}
 
-/// Delay after etcd has rejected a change for a reason that does not pass by itself.
-const REJECTION_DELAY: Duration = Duration::from_secs(2);
+impl EtcdMembershipController {
+    pub(crate) fn new(group: RaftGroup, status: StatusWriter) -> Self {
+        Self { group, status, clients: EtcdClients::default(), learner: LearnerWatch::default() }
+    }
+}
 
-/// Runs until `stop`; acts only while this node leads.
-pub async fn run(group: RaftGroup, status: StatusWriter, stop: CancellationToken) {
-    let (mut clients, mut learner) = (EtcdClients::default(), LearnerWatch::default());
-    let mut changes = group.watch_state();
-    while stop.run_until_cancelled(sleep(CONVERGING_INTERVAL)).await.is_some() {
-        let is_idle = |state: &ClusterState| is_converged(state) || !group.is_leader();
-        let interval =
-            if is_converged(&group.state()) { CONVERGED_INTERVAL } else { FOLLOWER_INTERVAL };
-        let wait = timeout(interval, changes.wait_for(|state| !is_idle(state)));
-        if stop.run_until_cancelled(wait).await.is_none() {
-            return;
+impl Controller for EtcdMembershipController {
+    const NAME: &'static str = "etcd-membership";
+    const RETRY: Backoff = Backoff::new(CONVERGING_INTERVAL, MAX_RETRY_DELAY);
+
+    async fn round(&mut self) -> anyhow::Result<Duration> {
+        if self.group.state().authorities().is_none() {
+            return Ok(CONVERGING_INTERVAL);
         }
-        let state = group.state();
-        if !group.is_leader() || state.authorities().is_none() {
-            learner.restart_turn();
-            status.set_etcd_rejection(None);
-            continue;
-        }
-        let attempt = Box::pin(reconcile(&group, &mut clients, &mut learner));
-        let Some(reconciled) = stop.run_until_cancelled(attempt).await else { return };
-        if let Err(error) = &reconciled {
-            debug!(error, "cannot read etcd's membership");
-            learner.restart_turn();
-        }
-        let rejection = reconciled.unwrap_or_default();
-        status.set_etcd_rejection(rejection.as_ref().map(ToString::to_string));
+        let reconciled =
+            Box::pin(reconcile(&self.group, &mut self.clients, &mut self.learner)).await;
+        let rejection = reconciled.inspect_err(|_| {
+            self.learner.restart_turn();
+            self.status.set_etcd_rejection(None);
+        })?;
+        self.status.set_etcd_rejection(rejection.as_ref().map(ToString::to_string));
         if let Some(error) = rejection {
-            warn!(error = chain(&error), "etcd rejected the change; retrying");
-            stop.run_until_cancelled(sleep(REJECTION_DELAY)).await;
+            return Err(error).context("etcd has rejected a change of its members");
         }
+        Ok(if is_converged(&self.group.state()) { CONVERGED_INTERVAL } else { CONVERGING_INTERVAL })
+    }
+
+    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
+        is_converged(state)
+    }
+}
+
+impl Drop for EtcdMembershipController {
+    fn drop(&mut self) {
+        self.status.set_etcd_rejection(None);
     }
 }
 
@@ -79,18 +89,17 @@ async fn reconcile(
     group: &RaftGroup,
     clients: &mut EtcdClients,
     learner: &mut LearnerWatch,
-) -> Result<Option<EtcdCallError>, String> {
-    let state = group.catch_up().await.map_err(|error| chain(&error))?;
-    let client =
-        clients.client(&state, &group.me(), clock::now()).map_err(|error| chain(&error))?;
-    let (members, healthy) = observe(&client).await.map_err(|error| chain(&error))?;
+) -> anyhow::Result<Option<EtcdCallError>> {
+    let state = group.catch_up().await?;
+    let client = clients.client(&state, &group.me(), clock::now())?;
+    let (members, healthy) = observe(&client).await.context("cannot read etcd's members")?;
     let is_learner_stalled = learner.is_stalled(state.etcd(), &healthy, Instant::now());
     let answering = group.recent_evidence().answering();
     let observed = EtcdObservation { members, healthy, answering, is_learner_stalled };
     let Some(step) = next_step(&state, &observed) else { return Ok(None) };
     // The observation is valid only if the plan was the same before and after it. Another leader
     // may have performed and recorded steps while this one was not running.
-    let since = group.catch_up().await.map_err(|error| chain(&error))?;
+    let since = group.catch_up().await?;
     if since.etcd() != state.etcd() {
         return Ok(None);
     }
@@ -104,7 +113,7 @@ async fn reconcile(
         Err(error) => return Ok(Some(error)),
     };
     if let Some(change) = change {
-        let outcome = group.propose(Command::Etcd(change)).await.map_err(|e| chain(&e))?;
+        let outcome = group.propose(Command::Etcd(change)).await?;
         debug!(?outcome, "recorded the change of etcd's membership");
     }
     Ok(None)

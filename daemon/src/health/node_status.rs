@@ -106,6 +106,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         snapshots,
         etcd_rejection,
         telemetry,
+        controllers,
         ..
     } = inputs.node;
     if (kubernetes.manifests.is_none() || kubernetes.charts.is_none())
@@ -138,6 +139,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         build: crate::process::version::build().to_owned(),
         unit_versions,
         pod_network_address: other_address.as_ref().map_or_default(ToString::to_string),
+        controllers: controllers.messages(),
         failing_watches: muster_kubernetes::api::watch::failures(),
         units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
         clock_ms: clock::now_millis().as_millis(),

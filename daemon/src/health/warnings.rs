@@ -13,6 +13,7 @@ use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use crate::config::agreed;
 use crate::process::version::{VERSION, build};
+use crate::status::controllers::keeps_failing;
 
 /// Log entries that a replica may be behind. The nodes are not asked in the same instant.
 const MAX_LAG: u64 = 1_000;
@@ -319,6 +320,22 @@ pub(super) fn rejected_change(
 ) -> Option<String> {
     (!node.etcd_rejection.is_empty() && is_control_plane(state, &node.name))
         .then(|| format!("{}: {}", node.name, node.etcd_rejection))
+}
+
+/// Only a control-plane node runs controllers, so the claim of a worker is ignored.
+pub(super) fn failing_controllers(
+    state: &ClusterState,
+    node: &wire::NodeStatusReply,
+) -> Option<String> {
+    let failing = node.controllers.iter().filter(|controller| keeps_failing(controller));
+    let errors: Vec<_> = failing
+        .take(MAX_FINDINGS)
+        .map(|controller| sanitize(&format!("{}: {}", controller.name, controller.last_error)))
+        .collect();
+    if errors.is_empty() || !is_control_plane(state, &node.name) {
+        return None;
+    }
+    Some(format!("{}: {}", node.name, errors.join("; ")))
 }
 
 pub(super) fn failed_snapshot(node: &wire::NodeStatusReply) -> Option<String> {

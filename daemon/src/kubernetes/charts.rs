@@ -1,10 +1,9 @@
-//! Installs the charts of the configuration while this node leads. A node that loses the lead kills its Helm.
+//! Installs the charts of the configuration. Helm ends with the controller, so a node that loses the lead kills it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use muster_config::{ClusterConfig, secrets_of};
 use muster_kubernetes::helm::{ChartAccess, ChartInputs, ChartProblem, Helm};
 use muster_state::ClusterState;
@@ -12,16 +11,17 @@ use muster_types::error::chain;
 use muster_types::kubernetes::{ChartSource, HelmChart};
 use muster_types::{ConfigVersion, NodeName, Role};
 use muster_units::releases::ReleaseStore;
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::manifest_files;
 use crate::config::{agreed, registries};
+use crate::controller::{Controller, UNTIL_CHANGED, next_result};
 use crate::raft::RaftGroup;
 use crate::status::{PartStatus, StatusWriter};
 
-/// Interval at which the lead is checked.
+/// Interval at which the attempts are looked at while there are charts.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Delay after the first failure. It doubles each time, up to the second value: each attempt may run hooks.
@@ -37,13 +37,23 @@ const MAX_RUNNING: usize = 4;
 /// Time after which a run of Helm can only be waiting for a hook or a download.
 const SLOW_RUN: Duration = Duration::from_secs(20);
 
-/// Inputs and outputs of the controller.
-pub(super) struct ChartController {
+/// Makes one attempt to install a chart.
+pub(super) struct ChartInstaller {
     pub(super) name: NodeName,
     pub(super) group: RaftGroup,
     pub(super) helm: Helm,
     pub(super) uploads: ReleaseStore,
-    pub(super) status: StatusWriter,
+}
+
+pub(super) struct ChartController {
+    installer: Arc<ChartInstaller>,
+    status: StatusWriter,
+    /// The version of the configuration that `entries` are from.
+    version: ConfigVersion,
+    entries: Vec<Progress>,
+    attempts: JoinSet<(HelmChart, Result<(), ChartProblem>)>,
+    /// The start of each running attempt, by the name of its chart.
+    running: BTreeMap<String, Instant>,
 }
 
 /// The attempts for one entry.
@@ -56,78 +66,68 @@ struct Progress {
 }
 
 impl ChartController {
-    /// Runs until it is dropped.
-    pub(super) async fn run(self) {
-        let mut states = self.group.watch_state();
-        loop {
-            let state = self.group.state();
-            let (version, charts) = (state.config_version(), charts_of(&state));
-            let leader = self.group.leader();
-            if !charts.is_empty() && leader == Some(self.group.me()) {
-                Box::pin(self.lead()).await;
-                continue;
-            }
-            let waiting = charts.iter().filter(|_| leader.is_none());
-            let pending = waiting
-                .map(|chart| (chart.setting.clone(), "the cluster has no leader".to_owned()));
-            self.status.set_charts(PartStatus {
-                version,
-                pending: pending.collect(),
-                ..PartStatus::default()
-            });
-            tokio::select! {
-                Ok(()) = async { states.wait_for(|now| now.config_version() != version).await.map(drop) } => {}
-                () = sleep(if charts.is_empty() { RESYNC_INTERVAL } else { TICK }) => {}
-            }
+    pub(super) fn new(installer: Arc<ChartInstaller>, status: StatusWriter) -> Self {
+        Self {
+            installer,
+            status,
+            version: ConfigVersion::NONE,
+            entries: Vec::new(),
+            attempts: JoinSet::new(),
+            running: BTreeMap::new(),
         }
     }
+}
 
-    /// Returns when this node no longer leads, or nothing is left to do. A change lets a running Helm finish.
-    async fn lead(&self) {
-        let (mut known, mut version) = (Vec::<Progress>::new(), None);
-        let (mut attempts, mut running) = (FuturesUnordered::new(), BTreeMap::new());
-        while self.group.is_leader() {
-            let (state, now) = (self.group.state(), Instant::now());
-            if version.replace(state.config_version()) != version {
-                known = charts_of(&state)
-                    .into_iter()
-                    .map(|chart| Progress::after(chart, &known, now))
-                    .collect();
-            }
-            if known.is_empty() && running.is_empty() {
-                return;
-            }
-            for Progress { chart, .. } in known.iter().filter(|one| one.due <= now) {
-                if running.len() < MAX_RUNNING && !running.contains_key(&chart.name) {
-                    running.insert(chart.name.clone(), now);
-                    attempts.push(Box::pin(self.attempt(chart.clone())));
-                }
-            }
-            self.status.set_charts(judge(state.config_version(), &known, &running, now));
-            tokio::select! {
-                Some((chart, result)) = attempts.next() => {
-                    running.remove(&chart.name);
-                    record(&mut known, &chart, result, Instant::now());
-                }
-                () = sleep(TICK) => {}
+impl Controller for ChartController {
+    const NAME: &'static str = "charts";
+
+    /// Starts the attempts that are due. A new version lets a running Helm finish. The problem of one chart is no error
+    /// of the round, because the status of the configuration has it.
+    async fn round(&mut self) -> anyhow::Result<Duration> {
+        let state = self.installer.group.state();
+        let now = Instant::now();
+        if self.version != state.config_version() {
+            self.version = state.config_version();
+            let charts = charts_of(&state).into_iter();
+            self.entries = charts.map(|chart| Progress::after(chart, &self.entries, now)).collect();
+        }
+        for Progress { chart, .. } in self.entries.iter().filter(|entry| entry.due <= now) {
+            if self.running.len() < MAX_RUNNING && !self.running.contains_key(&chart.name) {
+                self.running.insert(chart.name.clone(), now);
+                let installer = Arc::clone(&self.installer);
+                let chart = chart.clone();
+                self.attempts.spawn(async move {
+                    let result = installer.install(&chart).await;
+                    (chart, result)
+                });
             }
         }
+        self.status.set_charts(judge(self.version, &self.entries, &self.running, now));
+        Ok(if self.entries.is_empty() { UNTIL_CHANGED } else { TICK })
     }
 
-    async fn attempt(&self, chart: HelmChart) -> (HelmChart, Result<(), ChartProblem>) {
-        let result = async {
-            // A new leader may not have applied its log yet.
-            let state =
-                self.group.catch_up().await.map_err(|error| ChartProblem::Waits(chain(&error)))?;
-            let config =
-                agreed::of_state(&state).ok().filter(|config| config.charts().contains(&chart));
-            let config =
-                config.ok_or_else(|| ChartProblem::Waits("its entry has changed".to_owned()))?;
-            let inputs = self.inputs(&config, &chart).await?;
-            Box::pin(self.helm.reconcile(&chart, &inputs)).await
-        };
-        let result = result.await;
-        (chart, result)
+    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
+        state.config_version()
+    }
+
+    async fn changed(&mut self) {
+        let (chart, result) = next_result(&mut self.attempts).await;
+        self.running.remove(&chart.name);
+        record(&mut self.entries, &chart, result, Instant::now());
+    }
+}
+
+impl ChartInstaller {
+    async fn install(&self, chart: &HelmChart) -> Result<(), ChartProblem> {
+        // A new leader may not have applied its log yet.
+        let state =
+            self.group.catch_up().await.map_err(|error| ChartProblem::Waits(chain(&error)))?;
+        let config = agreed::of_state(&state).ok().filter(|config| config.charts().contains(chart));
+        let config =
+            config.ok_or_else(|| ChartProblem::Waits("its entry has changed".to_owned()))?;
+        drop(state);
+        let inputs = self.inputs(&config, chart).await?;
+        Box::pin(self.helm.reconcile(chart, &inputs)).await
     }
 
     async fn inputs(
@@ -202,7 +202,9 @@ fn record(
     // It may have brought the CRD that another one lacked.
     for failed in known.iter_mut().filter(|one| is_installed && matches!(one.result, Some(Err(_))))
     {
-        (failed.result, failed.due, failed.delay) = (None, now, FIRST_RETRY_DELAY);
+        failed.result = None;
+        failed.due = now;
+        failed.delay = FIRST_RETRY_DELAY;
     }
 }
 

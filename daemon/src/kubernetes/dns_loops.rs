@@ -1,4 +1,4 @@
-//! Forwarding loops in new settings of DNS: a node's search for them, and the refusal of the configuration.
+//! A node's search for forwarding loops in new settings of DNS.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,6 @@ use muster_config::PodDnsConfig;
 use muster_kubernetes::dns::find_loops;
 use muster_messages::operator as wire;
 use muster_types::dns::DnsSettings;
-use muster_types::text::sanitize;
-use tonic::Status;
 
 use crate::status::StatusReader;
 
@@ -28,25 +26,6 @@ pub(crate) async fn problems(status: &StatusReader, new: &DnsSettings) -> BTreeM
     find_loops(new, &current, cluster).await.into_iter().map(problem).collect()
 }
 
-/// Refuses a configuration in which one of these nodes has found a loop. Returns those that have not searched, for a
-/// warning.
-pub(crate) fn verdict(
-    mut nodes: Vec<wire::NodeConfigStatus>,
-) -> Result<Vec<wire::NodeConfigStatus>, Status> {
-    for node in &nodes {
-        if let Some(problem) = node.problems.iter().find(|one| one.message.starts_with(LOOP)) {
-            return Err(Status::invalid_argument(format!(
-                "{} on {} would be {}\nnothing was changed\n\
-                 try: name another server, or give that one another upstream",
-                sanitize(&problem.path),
-                node.node,
-                sanitize(&problem.message)
-            )));
-        }
-    }
-    nodes.retain(|node| !node.unreachable.is_empty());
-    for node in &mut nodes {
-        node.unreachable = format!("the new DNS servers on {}: {}", node.node, node.unreachable);
-    }
-    Ok(nodes)
+pub(crate) fn is_loop(problem: &wire::ConfigProblem) -> bool {
+    problem.message.starts_with(LOOP)
 }

@@ -1,29 +1,32 @@
-//! Applies the manifests of the configuration while this node leads. The other control-plane nodes check their files,
-//! so that an operator learns of a missing one before it is needed.
+//! Applies the manifests of the configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use futures::FutureExt as _;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, ManifestProblems, Manifests, reconcile};
 use muster_state::ClusterState;
 use muster_types::ConfigVersion;
-use muster_types::error::chain;
+use muster_types::backoff::Backoff;
 use muster_units::releases::ReleaseStore;
-use openraft::rt::WatchReceiver as _;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::config::agreed;
+use crate::controller::Controller;
 use crate::kubernetes::manifest_files;
 use crate::raft::RaftGroup;
 use crate::status::{PartStatus, StatusWriter};
 
-/// Delay after the first pass with a problem. It grows by half each time, up to the second value.
+/// Shortest and longest delay after a pass with a problem. In between, it is half of the problem's age.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
+
+/// Longest delay while the API or a chart is awaited. A manifest may bring the pod network.
+const MAX_WAITING_DELAY: Duration = Duration::from_secs(2);
 
 /// Interval of a pass without problems.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
@@ -31,66 +34,127 @@ const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 /// Time for which a problem that may pass counts as pending. Then the manifest has failed, and is still tried.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Runs until it is dropped.
-pub(super) async fn run(
+pub(super) struct ManifestController {
     group: RaftGroup,
-    mut client: KubernetesApiClient,
+    client: KubernetesApiClient,
     uploads: ReleaseStore,
     status: StatusWriter,
-) {
-    let (mut changes, mut metrics) = (group.watch_state(), group.metrics());
-    let (mut last, mut delay) = (None, FIRST_RETRY_DELAY);
-    // A cluster without manifests has no problem with them while its API is away.
-    let mut has_any = false;
-    let mut failing_since = None;
-    loop {
-        let (state, leader) = (group.state(), metrics.borrow_watched().current_leader);
+    progress: ManifestProgress,
+    /// True while objects may have to be applied or deleted. Otherwise it is no problem if the API is away.
+    has_work: bool,
+}
+
+impl ManifestController {
+    pub(super) fn new(
+        group: RaftGroup,
+        client: KubernetesApiClient,
+        uploads: ReleaseStore,
+        status: StatusWriter,
+    ) -> Self {
+        Self {
+            group,
+            client,
+            uploads,
+            status,
+            progress: ManifestProgress::default(),
+            has_work: false,
+        }
+    }
+}
+
+impl Controller for ManifestController {
+    const NAME: &'static str = "manifests";
+    const RETRY: Backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_WAITING_DELAY);
+
+    async fn round(&mut self) -> anyhow::Result<Duration> {
+        let state = self.group.state();
         let version = state.config_version();
-        let manifests = load(state, uploads.clone()).await;
-        has_any |= !manifests.objects.is_empty();
-        if last.replace((version, leader)) != Some((version, leader)) {
-            (delay, failing_since) = (FIRST_RETRY_DELAY, None);
-            let mut problems = manifests.problems.clone();
-            if has_any && leader.is_none_or(|leader| leader == group.me()) {
+        let manifests = load(state, self.uploads.clone()).await;
+        self.has_work |= !manifests.objects.is_empty();
+        let mut untried = manifests.problems.clone();
+        if self.progress.begin(version) {
+            let mut problems = untried.clone();
+            if self.has_work {
                 problems.add(ALL_MANIFESTS, "are being applied".to_owned(), true);
             }
-            status.set_manifests(judge(version, problems, Duration::ZERO));
+            self.status.set_manifests(judge(version, problems, Duration::ZERO));
         }
         // A chart may bring the kind or the webhook that an object needs.
-        let awaits_charts = status.reader().get(|node| node.kubernetes.awaits_charts(version));
-        let result = tokio::select! {
-            result = pass(&group, &mut client, (&manifests, &uploads), version) => result,
-            Ok(()) = async { metrics.wait_until(|now| now.current_leader != leader).await.map(drop) } => continue,
-        };
-        let is_done = result.as_ref().is_ok_and(ManifestProblems::is_empty);
-        has_any &= !is_done || !manifests.objects.is_empty();
-        // While the API is away, nothing is known about the manifests.
-        let is_failing = result.is_ok() && !is_done && !awaits_charts;
-        failing_since = is_failing.then(|| failing_since.unwrap_or_else(Instant::now));
-        let problems = result.unwrap_or_else(|why| {
-            let mut problems = manifests.problems;
-            if has_any {
-                problems.add(ALL_MANIFESTS, format!("are not applied: {why}"), true);
+        let awaits_charts = self.status.reader().get(|node| node.kubernetes.awaits_charts(version));
+        let passed = pass(&self.group, &mut self.client, &manifests, &self.uploads, version);
+        match Box::pin(passed).await {
+            Ok(problems) if problems.is_empty() => {
+                self.has_work = !manifests.objects.is_empty();
+                Ok(self.progress.publish(&self.status, problems))
             }
-            problems
-        });
-        let mut part =
-            judge(version, problems, failing_since.map_or(Duration::ZERO, |at| at.elapsed()));
-        if awaits_charts {
-            part.pending.append(&mut part.failed);
-            delay = delay.min(4 * FIRST_RETRY_DELAY);
-        }
-        if status.set_manifests(part.clone()) {
-            for (manifest, reason) in part.failed.into_iter().chain(part.pending) {
-                warn!(manifest, reason, "a manifest is not applied");
+            Ok(mut problems) if awaits_charts => {
+                problems.passing.append(&mut problems.lasting);
+                Ok(self.progress.publish_untried(&self.status, problems))
             }
+            Ok(problems) => Ok(self.progress.publish(&self.status, problems)),
+            Err(error) if self.has_work => {
+                untried.add(ALL_MANIFESTS, format!("are not applied: {error:#}"), true);
+                self.progress.publish_untried(&self.status, untried);
+                Err(error)
+            }
+            Err(_) => Ok(self.progress.publish_untried(&self.status, untried)),
         }
-        tokio::select! {
-            Ok(()) = async { changes.wait_for(|state| state.config_version() != version).await.map(drop) } => {}
-            Ok(()) = async { metrics.wait_until(|now| now.current_leader != leader).await.map(drop) } => {}
-            () = sleep(if is_done { RESYNC_INTERVAL } else { delay }) => {}
+    }
+
+    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
+        state.config_version()
+    }
+}
+
+/// The passes over one version of the configuration.
+#[derive(Default)]
+pub(super) struct ManifestProgress {
+    version: ConfigVersion,
+    failing_since: Option<Instant>,
+}
+
+impl ManifestProgress {
+    /// Returns true in the first pass over a version.
+    pub(super) fn begin(&mut self, version: ConfigVersion) -> bool {
+        let is_new = self.version != version;
+        if is_new {
+            *self = Self { version, failing_since: None };
         }
-        delay = (delay + delay / 2).min(MAX_RETRY_DELAY);
+        is_new
+    }
+
+    /// Publishes the result of a pass. Returns the time until the next one.
+    pub(super) fn publish(
+        &mut self,
+        status: &StatusWriter,
+        problems: ManifestProblems,
+    ) -> Duration {
+        if problems.is_empty() {
+            self.publish_untried(status, problems);
+            return RESYNC_INTERVAL;
+        }
+        let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+        set_status(status, judge(self.version, problems, failing_for));
+        (failing_for / 2).clamp(FIRST_RETRY_DELAY, MAX_RETRY_DELAY)
+    }
+
+    /// Like [`Self::publish`], for a pass that has waited for something else. Its problems do not age.
+    pub(super) fn publish_untried(
+        &mut self,
+        status: &StatusWriter,
+        problems: ManifestProblems,
+    ) -> Duration {
+        self.failing_since = None;
+        set_status(status, judge(self.version, problems, Duration::ZERO));
+        MAX_WAITING_DELAY
+    }
+}
+
+fn set_status(status: &StatusWriter, part: PartStatus) {
+    if status.set_manifests(part.clone()) {
+        for (manifest, reason) in part.failed.into_iter().chain(part.pending) {
+            warn!(manifest, reason, "a manifest is not applied");
+        }
     }
 }
 
@@ -104,7 +168,7 @@ fn judge(version: ConfigVersion, problems: ManifestProblems, failing_for: Durati
 }
 
 /// Reads the manifests of a state.
-async fn load(state: Arc<ClusterState>, uploads: ReleaseStore) -> Manifests {
+pub(super) async fn load(state: Arc<ClusterState>, uploads: ReleaseStore) -> Manifests {
     let read = move || Ok(manifest_files::load(&agreed::of_state(&state)?.manifests(), &uploads));
     let read = spawn_blocking(read).await.map_err(|error| error.to_string()).flatten();
     read.unwrap_or_else(|why: String| {
@@ -114,37 +178,33 @@ async fn load(state: Arc<ClusterState>, uploads: ReleaseStore) -> Manifests {
     })
 }
 
-/// Applies the manifests of a version, if this node leads.
+/// Applies the manifests of a version.
 async fn pass(
     group: &RaftGroup,
     client: &mut KubernetesApiClient,
-    (manifests, uploads): (&Manifests, &ReleaseStore),
+    manifests: &Manifests,
+    uploads: &ReleaseStore,
     version: ConfigVersion,
-) -> Result<ManifestProblems, String> {
-    if !group.is_leader() {
-        let leader = group.metrics().borrow_watched().current_leader;
-        // It may be elected, and not know yet that a majority follows it.
-        leader.filter(|leader| *leader != group.me()).ok_or("the cluster has no leader")?;
-        return Ok(manifests.problems.clone());
-    }
+) -> anyhow::Result<ManifestProblems> {
     // A new leader may not have applied its log yet, and would delete the objects of a later version.
-    let state = group.catch_up().await.map_err(|error| chain(&error))?;
+    let state = group.catch_up().await?;
     let birth = state.birth().filter(|_| state.config_version() == version);
-    let cluster = birth.ok_or("the configuration has changed")?.cluster_id.to_string();
-    let (begun_in, mut states) = (epoch(&state), group.watch_state());
-    let listed = agreed::of_state(&state)?.manifests();
+    let cluster = birth.context("the configuration has changed")?.cluster_id.to_string();
+    let begun_in = epoch(&state);
+    let listed = agreed::of_state(&state).map_err(anyhow::Error::msg)?.manifests();
     let read = |setting: &str| {
-        let (manifest, uploads) =
-            (listed.iter().find(|one| one.setting == setting).cloned(), uploads.clone());
+        let manifest = listed.iter().find(|one| one.setting == setting).cloned();
+        let uploads = uploads.clone();
         let read =
             move || manifest_files::text(&manifest.ok_or("it is not listed")?.source, &uploads);
         spawn_blocking(read).map(|read| read.map_err(|error| error.to_string()).flatten()).boxed()
     };
+    let mut states = group.watch_state();
     tokio::select! {
         biased;
         // A pass that outlasts a restore would take the restored inventory for its own.
-        _ = states.wait_for(|now| epoch(now) != begun_in) => Err("etcd was restored".to_owned()),
-        result = reconcile(client, (&cluster, &begun_in), manifests, &read) => result.map_err(|error| error.to_string()),
+        _ = states.wait_for(|now| epoch(now) != begun_in) => bail!("etcd was restored"),
+        result = reconcile(client, (&cluster, &begun_in), manifests, &read) => Ok(result?),
     }
 }
 

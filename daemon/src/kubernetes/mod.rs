@@ -8,6 +8,7 @@ mod disk_gate;
 pub(crate) mod dns_loops;
 pub(crate) mod failover;
 pub(crate) mod floating;
+mod follower_report;
 mod images;
 mod kubelet_restart;
 pub mod manifest_files;
@@ -61,20 +62,25 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-use self::charts::ChartController;
-use self::failover::FailoverController;
+use self::charts::{ChartController, ChartInstaller};
+use self::failover::baseline::Baseline;
+use self::failover::{Failover, FailoverController};
 use self::floating::FloatingAddressController;
+use self::follower_report::FollowerReport;
 use self::images::ImageImporter;
+use self::manifests::ManifestController;
 use self::pod_network::PodNetworkController;
 use self::saved_spec::SavedSpec;
 use self::source::SpecSource;
 use self::unit::UnitController;
 use crate::config::agreed::ConfigReceiver;
 use crate::config::unit_turn::UnitTurn;
+use crate::controller::Runtime;
 use crate::disruption::kubernetes::select_programs;
 use crate::disruption::participant::Participant;
 use crate::pki::kubernetes_keys::NodeKeys;
 use crate::process::tasks::CriticalTasks;
+use crate::raft::RaftGroup;
 use crate::status::LocalNode;
 use crate::status::unit_orders::UnitOrders;
 use crate::status::{BuiltinKubernetesService, NodeLifecycleStage, StatusWriter};
@@ -351,32 +357,56 @@ impl KubernetesController {
             tasks.spawn("pod-tokens", token_refresh::run(self.node.orders.clone()));
         }
         if let Some(group) = status.reader().group() {
+            self.start_leader_controllers(&group, shared, tasks);
             let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
-            let uploads = self.participant.releases.store().clone();
-            let own = (Arc::clone(&self.node), group.clone());
-            let failover =
-                FailoverController::new(own, self.liveness.clone(), nodes.clone(), specs.clone());
-            tasks.spawn("failover", failover.run());
-            let charts = ChartController {
-                name: self.node.name.clone(),
-                group: group.clone(),
-                helm: Helm { host: host.clone(), specs: specs.clone() },
-                uploads: uploads.clone(),
-                status: status.clone(),
-            };
-            tasks.spawn("charts", charts.run());
-            tasks
-                .spawn("manifests", manifests::run(group.clone(), client, uploads, status.clone()));
-            tasks.spawn(
-                "nodes",
-                nodes::run(
-                    group,
-                    KubernetesApiClient::local(specs, KeyFile::AdminClient),
-                    nodes.clone(),
-                    status.clone(),
-                ),
-            );
+            tasks.spawn("nodes", nodes::run(group, client, nodes.clone(), status.clone()));
         }
+    }
+
+    fn start_leader_controllers(
+        &self,
+        group: &RaftGroup,
+        shared: &Shared,
+        tasks: &mut CriticalTasks,
+    ) {
+        // The controllers end with `tasks`.
+        let runtime = Runtime::new(group.clone(), &self.status.reader(), CancellationToken::new());
+        let baseline = Baseline::default();
+        let probes = baseline.clone().keep(self.node.trust.clone(), self.liveness.clone());
+        tasks.spawn("failover-baseline", probes);
+        let failover = Failover {
+            own: Arc::clone(&self.node),
+            group: group.clone(),
+            liveness: self.liveness.clone(),
+            nodes: shared.nodes.clone(),
+            specs: shared.specs.clone(),
+            baseline,
+            is_mass_failure: watch::Sender::default(),
+        };
+        runtime.spawn_for_leader(tasks, move || FailoverController::new(failover.clone()));
+
+        let installer = Arc::new(ChartInstaller {
+            name: self.node.name.clone(),
+            group: group.clone(),
+            helm: Helm { host: shared.host.clone(), specs: shared.specs.clone() },
+            uploads: self.participant.releases.store().clone(),
+        });
+        let status = self.status.clone();
+        // These write the same parts of the status. In one task, a follower's last report cannot come after a leader's first.
+        tasks.spawn("addons", async move {
+            let ChartInstaller { group, helm, uploads, .. } = &*installer;
+            let charts = || ChartController::new(Arc::clone(&installer), status.clone());
+            let manifests = || {
+                let client = KubernetesApiClient::local(&helm.specs, KeyFile::AdminClient);
+                ManifestController::new(group.clone(), client, uploads.clone(), status.clone())
+            };
+            let report = || FollowerReport::new(group.clone(), uploads.clone(), status.clone());
+            tokio::join!(
+                runtime.while_following(report),
+                runtime.while_leading(charts),
+                runtime.while_leading(manifests)
+            );
+        });
     }
 
     fn own_units(&self, shared: &Shared) -> Vec<&'static UnitDefinition> {

@@ -45,6 +45,7 @@ impl Collector for NodeCollector {
         checks.extend(surveyed.filter(|check| !conditions::is_local(&check.id)).cloned());
         control_plane::conditions(out, &checks)?;
         control_plane::down_members(out, &inputs)?;
+        node::controllers(out, &reply.controllers)?;
         control_plane::raft(out, group)?;
         control_plane::authorities(out, &state)?;
         control_plane::snapshots(out, &status)?;

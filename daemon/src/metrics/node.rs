@@ -11,6 +11,7 @@ use muster_transport::endpoint::ClusterTrust;
 use muster_types::Role;
 
 use super::writer::MetricWriter;
+use crate::status::controllers::keeps_failing;
 use crate::status::{KubernetesStatus, NodeStatus, TelemetryStatus};
 
 pub(super) fn identity(
@@ -69,6 +70,17 @@ pub(super) fn units(out: &mut MetricWriter<'_>, units: &[wire::Unit]) -> fmt::Re
         "Starts after a crash, a hang or a failed start.",
         restarts,
     )
+}
+
+pub(super) fn controllers(
+    out: &mut MetricWriter<'_>,
+    controllers: &[wire::ControllerStatus],
+) -> fmt::Result {
+    let labelled = || controllers.iter().map(|one| ([("controller", one.name.as_str())], one));
+    let failing = labelled().map(|(labels, one)| (labels, u64::from(keeps_failing(one))));
+    out.gauges("muster_controller_failing", "1 if its rounds have failed for 10 s.", failing)?;
+    let failures = labelled().map(|(labels, one)| (labels, one.failures));
+    out.counters("muster_controller_failures", "Rounds that have failed.", failures)
 }
 
 pub(super) fn certificates(out: &mut MetricWriter<'_>, leaves: &[wire::Leaf]) -> fmt::Result {

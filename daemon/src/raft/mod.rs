@@ -32,6 +32,7 @@ mod rollback;
 mod scrub;
 mod start;
 mod takeover;
+mod tenure;
 pub mod timing;
 pub mod types;
 pub(crate) mod voters;

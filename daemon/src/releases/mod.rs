@@ -2,6 +2,7 @@
 //! trusts, and the choice of the chunks that other nodes get.
 
 pub mod controller;
+pub(crate) mod first_keys;
 pub mod sent;
 pub mod uploads;
 

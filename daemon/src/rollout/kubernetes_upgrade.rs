@@ -15,7 +15,8 @@ use muster_types::text::counted;
 use muster_types::wire::NOT_ASKED;
 use muster_units::units::ProgramVersion;
 use muster_units::units::version_rules::{containerd_warning, etcd_warning};
-use tonic::Status;
+
+use crate::operation_error::OperationError;
 
 /// Refuses a plan that would break the skew policy, and adds the stages and drains that it needs. Returns warnings.
 pub(crate) fn complete_plan(
@@ -23,7 +24,7 @@ pub(crate) fn complete_plan(
     plan: &mut StartRollout,
     upgrade: &wire::disruption::Upgrade,
     nodes: &[wire::KubernetesNode],
-) -> Result<Vec<String>, Status> {
+) -> Result<Vec<String>, OperationError> {
     let target = kubernetes_of_plan(state, plan);
     let planned = plan.nodes.iter().filter_map(|node| state.member(node));
     let mut planned: BTreeSet<_> = planned.map(|member| member.name.as_str()).collect();
@@ -37,14 +38,14 @@ pub(crate) fn complete_plan(
         }
         None => check_rollback(nodes, &planned),
     };
-    checked.map_err(Status::failed_precondition)?;
+    checked.map_err(OperationError::refused)?;
     let mut warnings = warnings_of(nodes);
     let Some(target) = target else {
-        let order = rollback_order(nodes, &planned).map_err(Status::failed_precondition)?;
+        let order = rollback_order(nodes, &planned).map_err(OperationError::refused)?;
         if order == RollbackOrder::InStages
             && let Some(name) = left_out(nodes, &planned)
         {
-            return Err(Status::failed_precondition(format!(
+            return Err(OperationError::refused(format!(
                 "the controllers of {name} may be newer than the API servers after the rollback; start that \
                      node and select it; `musterctl status` has the next step if it is down"
             )));
@@ -60,7 +61,7 @@ pub(crate) fn complete_plan(
     };
     let has_stages = needs_stages(&running_units(nodes), &planned, target);
     if let Some(name) = left_out(nodes, &planned).filter(|_| has_stages) {
-        return Err(Status::failed_precondition(format!(
+        return Err(OperationError::refused(format!(
             "the API server of {name} may be older than the new controllers; start that node and select it, or \
                  remove it"
         )));
@@ -151,11 +152,11 @@ pub(crate) fn running_units(nodes: &[wire::KubernetesNode]) -> Vec<RunningUnit<'
 pub(crate) fn check_all_asked(
     nodes: &[wire::KubernetesNode],
     down: &BTreeSet<String>,
-) -> Result<(), Status> {
+) -> Result<(), OperationError> {
     let late = nodes.iter().filter(|node| node.unreachable == NOT_ASKED);
     match late.filter(|node| !down.contains(&node.name)).count() {
         0 => Ok(()),
-        count => Err(Status::failed_precondition(format!(
+        count => Err(OperationError::refused(format!(
             "cannot check the version of Kubernetes on {}: {NOT_ASKED}",
             counted(count, "node")
         ))),

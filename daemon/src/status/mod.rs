@@ -3,6 +3,7 @@
 //! in [`readiness`].
 
 mod config;
+pub mod controllers;
 mod kubernetes;
 mod other_clusters;
 pub mod readiness;
@@ -37,6 +38,7 @@ pub use snapshots::{SavedSnapshot, SnapshotFiles, SnapshotStatus};
 pub use telemetry::{LogDestinationStatus, TelemetryStatus};
 pub use units::{PublishedUnit, UnitCertificate, UnitStatusWriter};
 
+use self::controllers::ControllerStatuses;
 use crate::raft::RaftGroup;
 
 /// Status of this node.
@@ -82,6 +84,7 @@ pub struct NodeStatus {
     /// `None` on a worker.
     pub snapshots: Option<SnapshotStatus>,
     pub telemetry: TelemetryStatus,
+    pub controllers: ControllerStatuses,
 }
 
 impl NodeStatus {
@@ -150,6 +153,7 @@ impl StatusWriter {
             kubernetes: KubernetesStatus::default(),
             snapshots: None,
             telemetry: TelemetryStatus::default(),
+            controllers: ControllerStatuses::default(),
         };
         Self { node: watch::Sender::new(node), addresses: watch::Sender::new(addresses) }
     }

@@ -6,7 +6,7 @@
 //! a majority of Raft's remaining voters answers; a majority of etcd's does. Only the
 //! last check can be forced, and not if that would end an etcd that could go on.
 //!
-//! It performs nothing: the node that an operator asked (daemon/src/api/operator/removal.rs) and
+//! It performs nothing: the node that an operator asked (daemon/src/operations/removal.rs) and
 //! Raft's leader (daemon/src/raft/membership.rs) perform their steps of the plan, and
 //! [`ClusterState::apply`] the last one.
 

@@ -81,6 +81,13 @@ pub enum RegistryError {
     Read(io::Error),
 }
 
+impl RegistryError {
+    /// Returns the message without its second line, which is advice for the command line.
+    pub fn reason(&self) -> String {
+        self.to_string().lines().take(1).collect()
+    }
+}
+
 /// Parses a reference. There is no default registry and no default tag, so that a mistyped path goes nowhere.
 pub fn parse_reference(text: &str) -> Result<Reference, RegistryError> {
     let bare = text.strip_prefix("oci://").unwrap_or(text);

@@ -131,6 +131,7 @@ pub use telemetry::{LogEncoding, TelemetrySettings};
 pub use telemetry_values::{LogEndpoint, LogLineFormat, LogTransport, MetricsAddress};
 pub use template::ConfigTemplate;
 pub use tree::invisible_cause;
+pub use unit_files::UNIT_FILES_ADVICE;
 pub use value::BUNDLED;
 pub use worker_settings::settings_of_worker;
 pub use workers::{for_workers, is_scrubbed, scrub, without_window};

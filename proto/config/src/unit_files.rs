@@ -12,6 +12,10 @@ use muster_types::{NodeName, Role, UnitDocuments, UnitFile, UnitFiles};
 
 use super::cluster_config::{ClusterConfig, NodeSettings};
 
+/// The next step after a refusal of [`ClusterConfig::check_unit_files`].
+pub const UNIT_FILES_ADVICE: &str = "keep the file in machine.files, or remove what names it in the same change, \
+    with `musterctl config edit`";
+
 /// Flags and fields that name a directory whose files configure the unit. Other directories have its state or its pods.
 const DIRECTORY_KEYS: [&str; 4] = [
     "config-dir",
@@ -74,16 +78,13 @@ impl ClusterConfig {
         }
         let lines =
             nodes_by_loss.iter().map(|(loss, names)| format!("{}: {loss}", short_list(names)));
-        Err(format!(
-            "{}\ntry: keep the file in machine.files, or remove what names it in the same change, \
-             with `musterctl config edit`",
-            short_lines(lines)
-        ))
+        Err(short_lines(lines))
     }
 
     /// The same for a first version, whose nodes are not known. A node that a patch names may be a worker.
     pub fn check_unit_files_alone(&self) -> Result<(), String> {
-        self.check_unit_files(&Self::default(), &self.sample_nodes(Role::Worker))
+        let checked = self.check_unit_files(&Self::default(), &self.sample_nodes(Role::Worker));
+        checked.map_err(|reason| format!("{reason}\ntry: {UNIT_FILES_ADVICE}"))
     }
 
     /// Returns a node for each role, and one with the role `of_named` for each name in a patch.

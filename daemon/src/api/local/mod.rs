@@ -21,6 +21,7 @@ mod units;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use muster_kubernetes::preflight;
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_os::paths::is_muster_os;
@@ -36,6 +37,7 @@ pub use reply::ReplyStream;
 
 use crate::disruption::participant::Participant;
 use crate::health::node_status;
+use crate::operations::LocalCalls;
 use crate::status::LocalNode;
 use probe::ProbeLimiter;
 use reply::{blocking, streamed, unary};
@@ -180,6 +182,16 @@ macro_rules! answer_node_calls {
 }
 
 muster_services::for_each_node_call!(answer_node_calls);
+
+impl LocalCalls for NodeCalls {
+    fn answer_locally(
+        self: Arc<Self>,
+        method: OperatorMethod,
+        request: Vec<u8>,
+    ) -> BoxFuture<'static, Result<ReplyStream, Status>> {
+        Box::pin(async move { self.answer(method, &request).await })
+    }
+}
 
 /// Blocks.
 fn os_status() -> wire::OsStatus {

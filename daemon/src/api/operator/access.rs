@@ -24,9 +24,10 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
-use super::context::{AUDITED_METADATA, cluster_key};
 use crate::api::denials::{Denial, Denials};
 use crate::api::listen::OperatorPeer;
+use crate::operation_error::AUDITED_METADATA;
+use crate::operations::node_calls::NO_OPERATOR;
 use crate::process::clock::cluster_now;
 use crate::raft::RaftGroup;
 
@@ -48,12 +49,12 @@ pub fn check_forwarded(group: &RaftGroup, key: &OperatorKey, method: &str) -> Re
     // A joining node knows the operators once it has applied its own admission.
     let is_joining = group.state().member(&group.me()).is_none();
     match OperatorMethod::ALL.iter().copied().find(|call| call.as_str() == method) {
-        // A node answers a new configuration only with its dry run.
+        // Controllers make only these calls. A node answers a new configuration only with its dry run.
         Some(
             OperatorMethod::NodeStatus
             | OperatorMethod::KubernetesStatus
             | OperatorMethod::ApplyConfig,
-        ) if *key == cluster_key() => Ok(()),
+        ) if key.as_bytes() == NO_OPERATOR => Ok(()),
         Some(method) => match check(group, key, method, None) {
             Err(_) if is_joining => Err(Status::unavailable(
                 "this node has not received the cluster's state yet; retry later",

@@ -15,7 +15,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::AdmitNodeRequest,
     ) -> Result<wire::AdmitNodeReply, Status> {
-        let state = self.before_change().await?;
+        let state = self.operations.before_change().await?;
         // The machine may have joined since an earlier attempt.
         if let Some(member) = state.find(&request.node).ok().filter(|one| one.is_control_plane()) {
             return Ok(wire::AdmitNodeReply {
@@ -32,7 +32,7 @@ impl OperatorContext {
             state.find_applicant(&request.node, cluster_now(&state)).map_err(refusal_status)?;
         let reply = wire::AdmitNodeReply { name: applicant.name.to_string(), id: node.to_string() };
         let approve = ApproveApplicant { node: *node, by: caller.actor };
-        self.commit(caller, Command::ApproveApplicant(approve), &reply).await?;
+        self.operations.commit(caller, Command::ApproveApplicant(approve), &reply).await?;
         Ok(reply)
     }
 }

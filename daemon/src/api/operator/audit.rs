@@ -1,5 +1,4 @@
-//! Operator calls about the audit log, and its entries for actions that are no command of the
-//! group.
+//! Operator calls about the audit log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,25 +7,18 @@ use futures::stream;
 use muster_messages::operator as wire;
 use muster_services::BoxStream;
 use muster_types::LogIndex;
-use muster_types::error::chain;
 use muster_types::limits::MAX_STREAMED_ENTRIES;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::OperatorContext;
-use super::audit_outcome::BegunAction;
-use super::context::{CallContext, not_begun, refusal_status};
+use super::context::CallContext;
 use crate::process::clock::cluster_now;
 use crate::raft::grpc_status::unavailable;
 use crate::raft::{GroupError, RaftGroup};
-use muster_state::command::RecordAudit;
 use muster_state::limits::MAX_AUDIT_TEXT;
-use muster_state::{AuditAction, AuditEntry, ClusterState, Command, view};
-
-/// Time limit for an audit entry to be committed: longer than an election, shorter than an operator
-/// waits.
-const AUDIT_TIMEOUT: Duration = Duration::from_millis(2_500);
+use muster_state::{ClusterState, view};
 
 /// Time without a leader after which a stream ends, and the interval of the check.
 const MAX_LEADERLESS: Duration = Duration::from_secs(5);
@@ -38,7 +30,7 @@ impl OperatorContext {
         _: &CallContext,
         request: wire::ListAuditRequest,
     ) -> Result<wire::ListAuditReply, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         Ok(view::audit(&state, request.limit, cluster_now(&state)))
     }
 
@@ -67,7 +59,7 @@ impl OperatorContext {
         follows: bool,
     ) -> Result<BoxStream<wire::WatchAuditReply>, Status> {
         // The caller may have read newer entries from another node.
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         if read > state.index().0 {
             return Err(Status::invalid_argument(format!(
                 "the cursor {read} is not from this cluster, whose last one is {}",
@@ -90,80 +82,6 @@ impl OperatorContext {
                 Err(end) => Some((Err(end), None)),
             }
         })))
-    }
-
-    /// Records an operator's action that is no command of the group in the audit log, before it takes
-    /// place. Without the entry the action must not take place, and nothing may be given out: the
-    /// caller returns the error. The outcome is "begun": an entry that was not committed in time may
-    /// be committed later, although the action was refused.
-    pub(super) async fn record_audit(
-        &self,
-        caller: &CallContext,
-        action: AuditAction,
-        subject: &str,
-    ) -> Result<BegunAction, Status> {
-        let record = self.begun_record(caller, action, subject);
-        let recorded = self.propose_audit(Command::RecordAudit(record.clone())).await;
-        recorded.map_err(|error| not_begun(not_recorded(&error)))?;
-        Ok(BegunAction { group: self.group.clone(), record: Some(record), deferred: None })
-    }
-
-    /// Like [`Self::record_audit`], for an action that a recovery needs. Without a quorum, this node keeps the
-    /// entries on its disk until the group can take them.
-    pub(super) async fn record_audit_or_defer(
-        &self,
-        caller: &CallContext,
-        action: AuditAction,
-        subject: &str,
-    ) -> Result<BegunAction, Status> {
-        match self.record_audit(caller, action, subject).await {
-            Err(error) if error.code() == Code::Unavailable => {}
-            recorded => return recorded,
-        }
-        let subject = format!(
-            "{subject}, without quorum at {}",
-            cluster_now(&self.group.state()).to_rfc3339()
-        );
-        let record = self.begun_record(caller, action, &subject);
-        let written = timeout(AUDIT_TIMEOUT, self.deferred_audit.record(record.clone())).await;
-        written.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
-            let why = format!(
-                "there is no quorum, and this node cannot keep the entry: {}",
-                chain(&error)
-            );
-            not_begun(not_recorded(&Status::unavailable(why)))
-        })?;
-        let deferred = Some(self.deferred_audit.clone());
-        Ok(BegunAction { group: self.group.clone(), record: Some(record), deferred })
-    }
-
-    fn begun_record(
-        &self,
-        caller: &CallContext,
-        action: AuditAction,
-        subject: &str,
-    ) -> RecordAudit {
-        let has_address = caller.actor.origin().is_some();
-        RecordAudit {
-            by: self.group.me(),
-            operator: Some(caller.key),
-            action: action.to_string(),
-            subject: subject.to_owned(),
-            outcome: AuditEntry::BEGUN.to_owned(),
-            address: has_address.then_some(caller.address),
-            is_denial: false,
-        }
-    }
-
-    /// Proposes an entry. Fails at once if this node has had no leader for longer than an election.
-    pub(super) async fn propose_audit(&self, record: Command) -> Result<(), Status> {
-        let waited = self.group.leaderless_for();
-        if waited > AUDIT_TIMEOUT {
-            return Err(unavailable(&GroupError::NoLeader { waited }));
-        }
-        let outcome = self.group.propose_within(record, AUDIT_TIMEOUT).await;
-        let outcome = outcome.map_err(|error| unavailable(&error))?;
-        outcome.into_result().map(drop).map_err(refusal_status)
     }
 }
 
@@ -201,12 +119,6 @@ impl AuditFollower {
             }
         }
     }
-}
-
-pub(super) fn not_recorded(error: &Status) -> Status {
-    let why = error.message();
-    let text = format!("nothing was done, because the audit log cannot record it: {why}");
-    Status::new(error.code(), text)
 }
 
 /// Returns the subject for a thing of a node. A long one loses its middle, because the log would cut off the node.

@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::Status;
 
 use super::OperatorContext;
-use super::audit_outcome::BegunAction;
 use super::context::{CallContext, not_begun};
 use super::kubernetes_status::cordon_message;
+use crate::operations::BegunAction;
 use crate::pki::kubernetes_keys::NOT_ENABLED;
 
 /// Time limit for the change of a cordon: less than an operator waits.
@@ -95,14 +95,14 @@ impl OperatorContext {
     ) -> Result<(Target, BegunAction), Status> {
         let (id, state) = (self.target(caller)?, self.group.state());
         state.kubernetes().ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?;
-        let client = self.kubernetes_client().ok_or_else(|| {
+        let client = self.operations.kubernetes_client().ok_or_else(|| {
             not_begun(Status::unavailable("this node runs no Kubernetes; see `musterctl status`"))
         })?;
         let member = state.member(&id).ok_or_else(|| Status::not_found("no longer a member"))?;
         let operator = state.operator(&caller.key);
         let operator = operator.ok_or_else(|| Status::unauthenticated("no longer an operator"))?;
         let (name, operator) = (member.name.clone(), operator.name.clone());
-        let action = self.record_audit(caller, action, &format!("node {name}")).await?;
+        let action = self.operations.record_audit(caller, action, &format!("node {name}")).await?;
         Ok((Target { id, name, operator, client }, action))
     }
 
@@ -150,7 +150,7 @@ impl OperatorContext {
         node: NodeId,
         found: Option<CordonOwner>,
     ) -> Result<Option<CordonOwner>, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         let holder =
             state.rollout().filter(|rollout| rollout.draining().any(|held| held.node == node));
         match UncordonOutcome::decide(found.as_ref(), holder.is_some()) {
@@ -160,7 +160,7 @@ impl OperatorContext {
                 "rollout {} has cordoned {} for its disruption, and uncordons it afterwards\n\
                  try: `musterctl rollout status`, or `musterctl rollout abort`",
                 holder.map_or_default(|rollout| rollout.id),
-                self.name(&node)
+                self.operations.name(&node)
             ))),
         }
     }

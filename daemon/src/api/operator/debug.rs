@@ -24,8 +24,8 @@ impl OperatorContext {
         let program = request.command.first().and_then(|word| word.split_whitespace().next());
         let what = program
             .map_or_else(|| image.to_string(), |word| format!("{} in {image}", sanitize(word)));
-        let subject = subject_on(&what, &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::DebugNode, &subject).await?;
+        let subject = subject_on(&what, &self.operations.name(&node));
+        let action = self.operations.record_audit(caller, AuditAction::DebugNode, &subject).await?;
         match self.stream_from_target(caller, OperatorMethod::RunDebugContainer, &request).await {
             Ok(replies) => Ok(action.finish_with(replies)),
             failed => action.finish(failed).await,
@@ -37,7 +37,9 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::WriteDebugInputRequest,
     ) -> Result<wire::WriteDebugInputReply, Status> {
-        let call = (OperatorMethod::WriteDebugInput, &request);
-        self.call_node_within(MAX_DEBUG_TTL, &caller.key, self.target(caller)?, call).await
+        let call = OperatorMethod::WriteDebugInput;
+        self.operations
+            .call_node_within(caller, self.target(caller)?, call, &request, MAX_DEBUG_TTL)
+            .await
     }
 }

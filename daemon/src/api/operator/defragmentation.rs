@@ -18,8 +18,10 @@ impl OperatorContext {
         _: wire::EtcdDefragRequest,
     ) -> Result<wire::EtcdDefragReply, Status> {
         let (node, member, before) = self.defrag_target(caller).await.map_err(not_begun)?;
-        let action =
-            self.record_audit(caller, AuditAction::EtcdDefragment, &self.name(&node)).await?;
+        let action = self
+            .operations
+            .record_audit(caller, AuditAction::EtcdDefragment, &self.operations.name(&node))
+            .await?;
         action.finish(Box::pin(self.defragment(caller, node, &member)).await).await?;
         let after = member.status().await.map_err(|e| call_status(&e))?.db_size;
         Ok(wire::EtcdDefragReply { size_before: before, size_after: after })
@@ -32,7 +34,7 @@ impl OperatorContext {
     ) -> Result<(NodeId, MemberClient, u64), Status> {
         let node = self.target(caller)?;
         let state = self.group.state();
-        let member = self.etcd_of(&state, &node)?;
+        let member = self.operations.etcd_of(&state, &node)?;
         let before = own_status(&state, &node, &member).await?.db_size;
         Ok((node, member, before))
     }
@@ -43,12 +45,13 @@ impl OperatorContext {
         node: NodeId,
         member: &MemberClient,
     ) -> Result<(), Status> {
-        let mut slot = self.take_slot(caller, node, (SlotOperation::Defragment, false)).await?;
+        let mut slot =
+            self.operations.take_slot(caller, node, SlotOperation::Defragment, false).await?;
         // A smaller etcd has no member to spare. One with an alarm takes no writes anyway, and this is its repair.
         if self.group.state().etcd_voters().count() >= 3
             && let Err(loss) =
                 self.await_etcd_majority(&node, &[], "and start or remove that member first").await
-            && !self.alarms().await.is_ok_and(|reply| !reply.alarms.is_empty())
+            && !self.operations.alarms().await.is_ok_and(|reply| !reply.alarms.is_empty())
         {
             return Err(loss);
         }

@@ -25,8 +25,15 @@ impl OperatorContext {
         }
         let node = self.target(caller)?;
         let call = async |request: &wire::WipeDiskRequest| {
-            let call = (OperatorMethod::WipeDisk, request);
-            self.call_node_within::<_, wire::WipeDiskReply>(WIPE_TIMEOUT, &caller.key, node, call)
+            let call = OperatorMethod::WipeDisk;
+            self.operations
+                .call_node_within::<_, wire::WipeDiskReply>(
+                    caller,
+                    node,
+                    call,
+                    request,
+                    WIPE_TIMEOUT,
+                )
                 .await
         };
         // The log names the disk by its serial too: a name such as sdb means nothing after a reboot.
@@ -35,8 +42,8 @@ impl OperatorContext {
         if request.fingerprint.is_empty() {
             return Ok(plan);
         }
-        let subject = subject_on(&sanitize(&plan.disk), &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::WipeDisk, &subject).await?;
+        let subject = subject_on(&sanitize(&plan.disk), &self.operations.name(&node));
+        let action = self.operations.record_audit(caller, AuditAction::WipeDisk, &subject).await?;
         action.finish(call(&request).await).await
     }
 }

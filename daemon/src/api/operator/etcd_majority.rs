@@ -63,11 +63,12 @@ impl OperatorContext {
         node: &NodeId,
         stopping: &[String],
     ) -> Result<Option<String>, Status> {
-        let state = &self.before_change().await?;
+        let state = &self.operations.before_change().await?;
         let others = state.etcd().nodes().map(|(other, _)| other);
-        let others = others.filter(|other| *other != node && !stopping.contains(&self.name(other)));
+        let others = others
+            .filter(|other| *other != node && !stopping.contains(&self.operations.name(other)));
         let asked = join_all(others.map(|other| async move {
-            let status = timeout(STATUS_TIMEOUT, self.one_status(state, other)).await;
+            let status = timeout(STATUS_TIMEOUT, self.operations.one_status(state, other)).await;
             (*other, matches!(status, Ok(Ok(_))))
         }));
         // Members reach each other through `musterd`, so that must answer too.
@@ -75,7 +76,7 @@ impl OperatorContext {
         let evidence = evidence.map_err(|error| not_begun(unavailable(&error)))?;
         let (mut remaining, mut reasons) = (
             BTreeSet::new(),
-            vec![format!("without {}, etcd would have no majority", self.name(node))],
+            vec![format!("without {}, etcd would have no majority", self.operations.name(node))],
         );
         for (other, answers) in answers {
             let name = state.name_or_id(&other);

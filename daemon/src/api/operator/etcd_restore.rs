@@ -46,7 +46,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::PlanEtcdRestoreRequest,
     ) -> Result<wire::PlanEtcdRestoreReply, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         state.check_restore().map_err(refusal_status)?;
         check_charts(&state)?;
         let backup = BackupContents {
@@ -97,8 +97,8 @@ impl OperatorContext {
         request: wire::UploadEtcdBackupRequest,
     ) -> Result<wire::UploadEtcdBackupReply, Status> {
         let source = control_plane_node(&self.group.state(), &request.source)?;
-        let call = (OperatorMethod::UploadEtcdBackup, &request);
-        self.call_node_within(CHUNK_TIMEOUT, &caller.key, source, call).await
+        let call = OperatorMethod::UploadEtcdBackup;
+        self.operations.call_node_within(caller, source, call, &request, CHUNK_TIMEOUT).await
     }
 
     pub(super) async fn restore_etcd(
@@ -106,7 +106,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RestoreEtcdRequest,
     ) -> Result<wire::EtcdRestoreReply, Status> {
-        let state = self.before_change().await?;
+        let state = self.operations.before_change().await?;
         check_charts(&state)?;
         let digest = request.sha256.try_into();
         let begin = BeginEtcdRestore {
@@ -116,14 +116,14 @@ impl OperatorContext {
             allows_foreign: request.allow_foreign,
             by: caller.actor,
         };
-        self.propose(Command::RestoreEtcd(EtcdRestoreStep::Begin(begin))).await?;
+        self.operations.propose(Command::RestoreEtcd(EtcdRestoreStep::Begin(begin))).await?;
         // The restore has begun, and the leader finds the suspension in the state too.
         if request.allow_foreign
             && let Err(error) = Box::pin(self.suspend_object(caller)).await
         {
             warn!(reason = error.message(), "cannot record that the MusterConfig object must wait");
         }
-        Ok(progress(&*self.current().await?))
+        Ok(progress(&*self.operations.current().await?))
     }
 
     pub(super) async fn abort_etcd_restore(
@@ -131,10 +131,12 @@ impl OperatorContext {
         caller: &CallContext,
         _: wire::AbortEtcdRestoreRequest,
     ) -> Result<wire::EtcdRestoreReply, Status> {
-        let id = self.before_change().await?.last_restore_id();
+        let id = self.operations.before_change().await?.last_restore_id();
         let (reason, by) = ("an operator has aborted it".to_owned(), caller.actor);
-        self.propose(Command::RestoreEtcd(EtcdRestoreStep::Fail { id, reason, by })).await?;
-        Ok(progress(&*self.current().await?))
+        self.operations
+            .propose(Command::RestoreEtcd(EtcdRestoreStep::Fail { id, reason, by }))
+            .await?;
+        Ok(progress(&*self.operations.current().await?))
     }
 
     pub(super) async fn etcd_restore_status(
@@ -142,7 +144,7 @@ impl OperatorContext {
         _: &CallContext,
         _: wire::EtcdRestoreStatusRequest,
     ) -> Result<wire::EtcdRestoreReply, Status> {
-        Ok(progress(&*self.current().await?))
+        Ok(progress(&*self.operations.current().await?))
     }
 }
 

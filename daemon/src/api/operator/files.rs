@@ -73,8 +73,8 @@ impl OperatorContext {
         if self.check_path(caller, &request.path)? {
             return replies.await;
         }
-        let subject = subject_on(&request.path, &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::ReadFile, &subject).await?;
+        let subject = subject_on(&request.path, &self.operations.name(&node));
+        let action = self.operations.record_audit(caller, AuditAction::ReadFile, &subject).await?;
         match replies.await {
             Ok(replies) => {
                 // The check of the stream knows only the call, which other roles may make too.

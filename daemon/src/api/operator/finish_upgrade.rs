@@ -13,12 +13,12 @@ use muster_types::FeatureLevel;
 use tonic::Status;
 
 use super::OperatorContext;
-use super::config::dry_run_of_current;
 use super::context::{CallContext, not_begun, refusal_status};
 use super::level_changes::{self, Workloads};
 use super::list_gains::{self, Answers};
 use crate::config::agreed;
 use crate::health::network_policies::{older_workers, without_pod_security};
+use crate::operations::config::node_checks::request_for_current;
 
 impl OperatorContext {
     pub(super) async fn finish_upgrade(
@@ -26,7 +26,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::FinishUpgradeRequest,
     ) -> Result<wire::FinishUpgradeReply, Status> {
-        let state = self.before_change().await?;
+        let state = self.operations.before_change().await?;
         let level = state.newest_feature_level();
         let mut reply = wire::FinishUpgradeReply::default();
         if level > state.feature_level() {
@@ -41,12 +41,12 @@ impl OperatorContext {
             }
             if !request.dry_run {
                 let raise = RaiseFeatureLevel { level, by: caller.actor };
-                self.propose(Command::RaiseFeatureLevel(raise)).await?;
+                self.operations.propose(Command::RaiseFeatureLevel(raise)).await?;
             }
         } else if request.dry_run {
             reply.restarting = Box::pin(self.restarting_api_servers(caller, &state)).await;
         }
-        reply.feature_levels = Some(feature_levels(&*self.current().await?));
+        reply.feature_levels = Some(feature_levels(&*self.operations.current().await?));
         Ok(reply)
     }
 
@@ -59,10 +59,12 @@ impl OperatorContext {
         let config = agreed::of_state(state).map_err(Status::failed_precondition)?;
         let nodes: Vec<_> = state.members().map(|one| (one.name.clone(), one.role)).collect();
         let ask = async |rule| {
-            let request = dry_run_of_current(state, rule)?;
+            let request = request_for_current(state, rule);
             let request = wire::ApplyConfigRequest { only_losses: true, ..request };
             let names = state.members().map(|one| one.name.to_string()).collect();
-            Ok::<_, Status>(Answers::new(self.ask_machines(caller, names, &request).await))
+            Ok::<_, Status>(Answers::new(
+                self.operations.ask_machines(caller, names, &request).await,
+            ))
         };
         let (replacing, merging) = tokio::try_join!(ask(ListRule::Replace), ask(ListRule::Merge))?;
         let compare = move || list_gains::changes(&config, &nodes, &replacing, &merging);
@@ -111,7 +113,7 @@ impl OperatorContext {
     ) -> Vec<String> {
         let mut asked = Vec::new();
         for node in state.control_plane_ids() {
-            asked.push(self.status_of(caller, node, caller.node_timeout()));
+            asked.push(self.operations.status_of(caller, node, caller.node_timeout()));
         }
         let answers = join_all(asked).await;
         without_pod_security(state, answers.iter().flatten())

@@ -8,7 +8,8 @@ use muster_messages::operator as wire;
 use muster_types::{ClusterId, LogIndex, OperatorRole, PublicKey, UnixMillis};
 use prost::Message as _;
 
-use super::{config, etcd, operators, rollout_request, tokens};
+use super::{config, etcd, operators, tokens};
+use crate::operations::rollouts::request::RolloutRequest;
 use muster_state::command::{FoundCluster, FoundingMember, PutOperator};
 use muster_state::{
     AuditActor, ClusterState, Command, CommandOutcome, Operator, TimestampedCommand, limits, view,
@@ -154,7 +155,7 @@ fn operator_request() {
             }),
             kind @ 9.. => config_or_log(&founded, kind, body),
             _ => read(wire::StartRolloutRequest::decode(body), |request| {
-                let start = rollout_request::parse_start(&founded, alice(), request);
+                let start = RolloutRequest::parse(&founded, alice(), request).map(|it| it.start);
                 let planned = start.and_then(|start| founded.planned_rollout(&start));
                 let planned = planned.map_err(|refusal| refusal.message)?;
                 assert!(planned.nodes.len() <= founded.members().len());

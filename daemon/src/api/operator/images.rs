@@ -37,8 +37,15 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ListImagesRequest,
     ) -> Result<wire::ImagesReply, Status> {
-        let call = (OperatorMethod::ListImages, &request);
-        self.call_node_within(caller.shorten(LIST_TIMEOUT), &caller.key, self.target(caller)?, call)
+        let call = OperatorMethod::ListImages;
+        self.operations
+            .call_node_within(
+                caller,
+                self.target(caller)?,
+                call,
+                &request,
+                caller.shorten(LIST_TIMEOUT),
+            )
             .await
     }
 
@@ -49,10 +56,14 @@ impl OperatorContext {
     ) -> Result<wire::ImagesReply, Status> {
         let node = self.target(caller)?;
         let image: ImageReference = request.image.parse().map_err(Status::invalid_argument)?;
-        let subject = subject_on(image.as_str(), &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::PullImage, &subject).await?;
-        let call = (OperatorMethod::PullImage, &request);
-        action.finish(self.call_node_within(PULL_TIMEOUT, &caller.key, node, call).await).await
+        let subject = subject_on(image.as_str(), &self.operations.name(&node));
+        let action = self.operations.record_audit(caller, AuditAction::PullImage, &subject).await?;
+        let call = OperatorMethod::PullImage;
+        action
+            .finish(
+                self.operations.call_node_within(caller, node, call, &request, PULL_TIMEOUT).await,
+            )
+            .await
     }
 
     pub(super) async fn unpack_images(
@@ -64,10 +75,17 @@ impl OperatorContext {
         let image = (!request.all).then(|| request.image.parse::<ImageReference>());
         let image = image.transpose().map_err(Status::invalid_argument)?;
         let what = image.as_ref().map_or("all images", ImageReference::as_str);
-        let subject = subject_on(what, &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::UnpackImages, &subject).await?;
-        let call = (OperatorMethod::UnpackImages, &request);
-        action.finish(self.call_node_within(IMPORT_TIMEOUT, &caller.key, node, call).await).await
+        let subject = subject_on(what, &self.operations.name(&node));
+        let action =
+            self.operations.record_audit(caller, AuditAction::UnpackImages, &subject).await?;
+        let call = OperatorMethod::UnpackImages;
+        action
+            .finish(
+                self.operations
+                    .call_node_within(caller, node, call, &request, IMPORT_TIMEOUT)
+                    .await,
+            )
+            .await
     }
 
     pub(super) async fn upload_image_chunk(
@@ -94,9 +112,11 @@ impl OperatorContext {
         request: &wire::UploadImageChunkRequest,
     ) -> Option<Failure> {
         let found = self.group.state().find(&node).map(|member| member.id);
-        let call = (OperatorMethod::UploadImageChunk, request);
+        let call = OperatorMethod::UploadImageChunk;
         let sent: Result<wire::UploadImageChunkReply, _> = match found {
-            Ok(id) => self.call_node_within(CHUNK_TIMEOUT, &caller.key, id, call).await,
+            Ok(id) => {
+                self.operations.call_node_within(caller, id, call, request, CHUNK_TIMEOUT).await
+            }
             Err(refusal) => Err(refusal_status(refusal)),
         };
         let status = sent.err()?;
@@ -112,10 +132,17 @@ impl OperatorContext {
         let node = self.target(caller)?;
         let archive =
             ArchiveDigest::try_from(&request.archive[..]).map_err(Status::invalid_argument)?;
-        let subject = subject_on(&archive.to_string(), &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::ImportImages, &subject).await?;
-        let call = (OperatorMethod::ImportImages, &request);
-        action.finish(self.call_node_within(IMPORT_TIMEOUT, &caller.key, node, call).await).await
+        let subject = subject_on(&archive.to_string(), &self.operations.name(&node));
+        let action =
+            self.operations.record_audit(caller, AuditAction::ImportImages, &subject).await?;
+        let call = OperatorMethod::ImportImages;
+        action
+            .finish(
+                self.operations
+                    .call_node_within(caller, node, call, &request, IMPORT_TIMEOUT)
+                    .await,
+            )
+            .await
     }
 
     pub(super) async fn add_image_archive(
@@ -132,7 +159,7 @@ impl OperatorContext {
         let (digest, size) = (signed.digest(), signed.manifest().size());
         let add =
             AddImageArchive { archive: ImageArchive { digest, size, images }, by: caller.actor };
-        self.commit(caller, Command::AddImageArchive(add), &()).await?;
+        self.operations.commit(caller, Command::AddImageArchive(add), &()).await?;
         self.list_image_archives(caller, wire::ListImageArchivesRequest {}).await
     }
 
@@ -141,7 +168,7 @@ impl OperatorContext {
         _: &CallContext,
         _: wire::ListImageArchivesRequest,
     ) -> Result<wire::ImageArchivesReply, Status> {
-        Ok(muster_state::view::image_archives(&*self.current().await?))
+        Ok(muster_state::view::image_archives(&*self.operations.current().await?))
     }
 
     pub(super) async fn remove_image_archive(
@@ -149,7 +176,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RemoveImageArchiveRequest,
     ) -> Result<wire::ImageArchivesReply, Status> {
-        let (state, start) = (self.current().await?, request.digest.as_str());
+        let (state, start) = (self.operations.current().await?, request.digest.as_str());
         let found: Vec<_> = state
             .image_archives()
             .iter()
@@ -164,7 +191,7 @@ impl OperatorContext {
             )));
         };
         let remove = RemoveImageArchive { digest, by: caller.actor };
-        self.commit(caller, Command::RemoveImageArchive(remove), &()).await?;
+        self.operations.commit(caller, Command::RemoveImageArchive(remove), &()).await?;
         self.list_image_archives(caller, wire::ListImageArchivesRequest {}).await
     }
 }

@@ -34,7 +34,7 @@ impl OperatorContext {
         let key = leaf::public_key_of_request(&request.certificate_request)
             .map_err(|error| Status::invalid_argument(chain(&error)))?;
         let lifetime = self.within_access(caller, lifetime(request.ttl_ms)?);
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         let authorities = state.kubernetes().and(state.authorities());
         let authority =
             &authorities.ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?.kubernetes;
@@ -64,8 +64,10 @@ impl OperatorContext {
         };
         let leaf = leaf::issue(authority, &profile, &key, clock::now())
             .map_err(|error| Status::internal(chain(&error)))?;
-        let action =
-            self.record_audit(caller, AuditAction::KubernetesCertificate, &subject).await?;
+        let action = self
+            .operations
+            .record_audit(caller, AuditAction::KubernetesCertificate, &subject)
+            .await?;
         action.finish(Ok(())).await?;
         Ok(wire::KubeconfigReply {
             certificate_pem: leaf.to_pem(),

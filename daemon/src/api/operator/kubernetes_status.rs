@@ -3,16 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::api::nodes::{self, CordonOwner, NodeSummary};
-use muster_kubernetes::spec::KeyFile;
 use muster_kubernetes::units::skew_warnings;
 use muster_messages::hello::NodeRole;
-use muster_messages::{OperatorMethod, operator as wire};
-use muster_state::{ClusterState, Member};
+use muster_messages::operator as wire;
 use muster_types::kubernetes::API_SERVER;
-use muster_types::limits::MAX_VERSION;
-use muster_types::text::{sanitize, sanitize_within};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -23,12 +18,6 @@ use crate::rollout::kubernetes_upgrade::running_units;
 
 /// Time limit for the list of Nodes. With that of the nodes' own answers it is less than an operator waits.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Units that are taken from one node's answer: more than any version has.
-const MAX_UNITS: usize = 16;
-
-/// Warnings, and floating addresses, that are taken from one control-plane node.
-const MAX_UPGRADE_WARNINGS: usize = 20;
 
 /// Nodes without a member that are named at a time. A restored snapshot may have thousands.
 const MAX_ABANDONED_NODES: usize = 20;
@@ -41,8 +30,10 @@ impl OperatorContext {
     ) -> Result<wire::KubernetesStatusReply, Status> {
         let state = self.group.state();
         state.kubernetes().ok_or_else(|| Status::failed_precondition(NOT_ENABLED))?;
-        let mut nodes =
-            self.kubernetes_of_all(caller, &state, &request, caller.node_timeout()).await;
+        let mut nodes = self
+            .operations
+            .kubernetes_of_all(caller, &state, &request, caller.node_timeout())
+            .await;
         // Without a server, the API endpoint would hold the request until the time limit.
         let listed = if nodes.iter().any(may_serve_api) {
             Box::pin(self.node_summaries()).await
@@ -59,87 +50,14 @@ impl OperatorContext {
         Ok(wire::KubernetesStatusReply { nodes, api_problem, warnings })
     }
 
-    /// Returns a client of the API; `None` while this node runs no Kubernetes.
-    pub(super) fn kubernetes_client(&self) -> Option<KubernetesApiClient> {
-        let specs = self.node.status.get(|node| node.kubernetes.specs.clone())?;
-        Some(KubernetesApiClient::local(&specs, KeyFile::AdminClient))
-    }
-
     async fn node_summaries(&self) -> Result<BTreeMap<String, NodeSummary>, String> {
-        let mut client =
-            self.kubernetes_client().ok_or("the node that answers runs no Kubernetes")?;
+        let mut client = self
+            .operations
+            .kubernetes_client()
+            .ok_or("the node that answers runs no Kubernetes")?;
         let listed = timeout(LIST_TIMEOUT, nodes::summaries(&mut client)).await;
         let listed = listed.map_err(|_| format!("no answer within {LIST_TIMEOUT:?}"))?;
         listed.map_err(|error| error.to_string())
-    }
-
-    /// Returns the reports of all members, ordered by name. `limit` is the time for each.
-    pub(super) async fn kubernetes_of_all(
-        &self,
-        caller: &CallContext,
-        state: &ClusterState,
-        request: &wire::KubernetesStatusRequest,
-        limit: Duration,
-    ) -> Vec<wire::KubernetesNode> {
-        let call = |node| {
-            self.call_node_within(
-                limit,
-                &caller.key,
-                node,
-                (OperatorMethod::KubernetesStatus, request),
-            )
-        };
-        let answers = self.call_members(caller, state, call).await;
-        answers.into_iter().map(|(member, answer)| node_message(member, answer)).collect()
-    }
-}
-
-fn node_message(
-    member: &Member,
-    answer: Result<wire::KubernetesNode, Status>,
-) -> wire::KubernetesNode {
-    let unreachable = answer.as_ref().err().map(|status| sanitize(status.message()));
-    let wire::KubernetesNode {
-        units,
-        waiting_for,
-        upgrade_warnings,
-        rollback_version,
-        rollback_runtime,
-        rollback_target,
-        floating_addresses,
-        mut kept_programs,
-        ..
-    } = answer.unwrap_or_default();
-    let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
-    // One node must not make the reply about all too large.
-    kept_programs.retain(|name, version| {
-        (name == muster_types::kubernetes::KUBELET
-            || muster_release::VERSIONED_PROGRAMS.contains(&name.as_str()))
-            && version.len() <= MAX_VERSION
-    });
-    let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
-        name: sanitize_within(&unit.name, MAX_VERSION),
-        phase: unit.phase,
-        version: sanitize_within(&unit.version, MAX_VERSION),
-        waiting_for: sanitize(&unit.waiting_for),
-    });
-    wire::KubernetesNode {
-        name: member.name.to_string(),
-        role: NodeRole::from(member.role).into(),
-        unreachable: unreachable.unwrap_or_default(),
-        waiting_for: sanitize(&waiting_for),
-        units: units.collect(),
-        object: None,
-        kept_programs,
-        rollback_runtime: sanitize_within(&rollback_runtime, MAX_VERSION),
-        rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
-        rollback_target,
-        floating_addresses: floating_addresses
-            .iter()
-            .take(max)
-            .map(|text| sanitize(text))
-            .collect(),
-        upgrade_warnings: upgrade_warnings.iter().take(max).map(|text| sanitize(text)).collect(),
     }
 }
 

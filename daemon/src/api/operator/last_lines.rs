@@ -9,7 +9,7 @@ use muster_state::ClusterState;
 use muster_types::text::sanitize;
 use muster_types::{NodeId, OperatorKey, UnixMillis};
 
-use super::OperatorContext;
+use super::context::{CallContext, OperatorContext};
 use crate::process::clock::cluster_now;
 
 /// Time limit for the lines. The node has just answered, and its status is shown without them too.
@@ -26,12 +26,12 @@ impl OperatorContext {
     /// Adds the last lines of crashed units to the first nodes that have any, and whose logs the caller may read.
     pub(super) async fn add_last_lines(
         &self,
-        caller: &OperatorKey,
+        caller: &CallContext,
         nodes: Vec<(NodeId, &mut wire::NodeStatusReply)>,
     ) {
         let state = self.group.state();
         let mut asked = Vec::new();
-        for (node, status) in to_ask(&state, caller, nodes, cluster_now(&state)) {
+        for (node, status) in to_ask(&state, &caller.key, nodes, cluster_now(&state)) {
             asked.push(self.fetch_lines(caller, node, status));
         }
         join_all(asked).await;
@@ -39,13 +39,14 @@ impl OperatorContext {
 
     async fn fetch_lines(
         &self,
-        caller: &OperatorKey,
+        caller: &CallContext,
         node: NodeId,
         status: &mut wire::NodeStatusReply,
     ) {
         let request = wire::ListUnitsRequest {};
         let listed: wire::ListUnitsReply = self
-            .call_node_within(TIMEOUT, caller, node, (OperatorMethod::ListUnits, &request))
+            .operations
+            .call_node_within(caller, node, OperatorMethod::ListUnits, &request, TIMEOUT)
             .await
             .unwrap_or_default();
         copy_lines(&listed.units, status);

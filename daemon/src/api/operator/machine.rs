@@ -21,7 +21,7 @@ impl OperatorContext {
             reply.withhold_arguments();
         }
         if let Some(clock) = &mut reply.clock {
-            let status = self.status_of(caller, node, caller.node_timeout()).await?;
+            let status = self.operations.status_of(caller, node, caller.node_timeout()).await?;
             clock.source = status.time_source;
             clock.offset_ms =
                 status.clock_offset_ms.saturating_sub(self.cluster_offset(caller).await);
@@ -33,8 +33,9 @@ impl OperatorContext {
     /// clocks of the control-plane nodes that answer.
     async fn cluster_offset(&self, caller: &CallContext) -> i64 {
         let nodes = self.group.state().control_plane_ids();
-        let asked =
-            nodes.into_iter().map(|node| self.status_of(caller, node, caller.node_timeout()));
+        let asked = nodes
+            .into_iter()
+            .map(|node| self.operations.status_of(caller, node, caller.node_timeout()));
         let answers = futures::future::join_all(asked).await.into_iter().flatten();
         median(answers.map(|status| status.clock_offset_ms).collect())
     }

@@ -1,7 +1,6 @@
 //! The upload of a manifest for Kubernetes. It fills this node's disk; once the configuration names it, the other
 //! control-plane nodes fetch it.
 
-use muster_config::ClusterConfig;
 use muster_messages::operator as wire;
 use muster_release::SignedManifest;
 use muster_types::FeatureLevel;
@@ -12,8 +11,7 @@ use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
-use super::releases::blocking;
-use crate::releases::uploads;
+use crate::operations::releases::blocking;
 
 /// Feature level of `cluster.uploadedManifests`.
 const LEVEL: FeatureLevel = FeatureLevel(5);
@@ -44,24 +42,5 @@ impl OperatorContext {
         .await?;
         let missing = held.missing().filter_map(|number| u32::try_from(number).ok()).collect();
         Ok(wire::UploadManifestReply { missing })
-    }
-
-    /// Refuses a configuration that adds an upload which this node lacks. The others would wait for it in vain.
-    pub(super) fn check_uploads(
-        &self,
-        old: &ClusterConfig,
-        new: &ClusterConfig,
-    ) -> Result<(), Status> {
-        let known: Vec<_> = uploads::of_config(old).map(|(_, digest)| digest).collect();
-        let store = self.participant.releases.store();
-        match uploads::of_config(new)
-            .find(|(_, digest)| !known.contains(digest) && !uploads::is_held(store, digest))
-        {
-            Some((setting, _)) => Err(Status::failed_precondition(format!(
-                "{setting}: {} has no upload with this digest\ntry: musterctl config upload FILE",
-                self.name(&self.group.me())
-            ))),
-            None => Ok(()),
-        }
     }
 }

@@ -70,7 +70,8 @@ impl OperatorContext {
 
     /// Returns the known releases by the name of the member. Asks only members that are alive, once for each start.
     async fn releases_of_members(&self, caller: &CallContext) -> BTreeMap<String, String> {
-        let (state, liveness, me) = (self.group.state(), self.liveness(), self.group.me());
+        let (state, liveness, me) =
+            (self.group.state(), self.operations.liveness(), self.group.me());
         let cache = &self.running_releases;
         cache.retain(|node| state.member(node).is_some());
         let run = |node: &NodeId| liveness.get(node).map_or(0, |seen| seen.run_number);
@@ -82,13 +83,13 @@ impl OperatorContext {
         });
         unknown.truncate(MAX_RELEASE_CALLS);
         let limit = caller.shorten(RELEASE_TIMEOUT);
-        let ask = |node| self.status_of(caller, node, limit);
-        for (node, status) in self.call_nodes(caller, unknown, ask).await {
+        let ask = |node| self.operations.status_of(caller, node, limit);
+        for (node, status) in self.operations.call_nodes(caller, unknown, ask).await {
             let Ok(status) = status else { continue };
             let release = status.boot.unwrap_or_default().release;
             cache.insert(node, run(&node), sanitize_within(&release, MAX_VERSION));
         }
-        let own = self.own_release().await.map(|release| (self.name(&me), release));
+        let own = self.own_release().await.map(|release| (self.operations.name(&me), release));
         let others = state.members().filter_map(|member| {
             Some((member.name.to_string(), cache.get(&member.id, run(&member.id))?))
         });
@@ -100,7 +101,7 @@ impl OperatorContext {
         let metrics = self.group.metrics();
         let voters = metrics.borrow_watched().membership_config.membership().voter_ids().collect();
         let now = tokio::time::Instant::now().into_std();
-        let liveness = self.liveness();
+        let liveness = self.operations.liveness();
         LiveStatus {
             me: self.group.me(),
             leader: self.group.leader(),

@@ -2,13 +2,10 @@
 //! answered here or forwarded to that node.
 
 mod access;
-mod addon_health;
 mod applicants;
 mod arguments;
 mod audit;
-mod audit_outcome;
 mod config;
-mod config_losses;
 mod context;
 mod cordon;
 mod debug;
@@ -17,22 +14,17 @@ mod disks;
 mod etcd;
 mod etcd_majority;
 mod etcd_restore;
-mod etcd_upgrade;
-mod fan_out;
 mod files;
 mod finish_upgrade;
-pub mod first_release_keys;
-mod floating_check;
+mod first_release_keys;
 mod forward;
 #[cfg(test)]
 mod fuzz;
-pub mod gitops;
-pub mod healing;
+mod gitops;
 mod health;
 mod images;
 mod kubernetes;
 mod kubernetes_status;
-mod kubernetes_upgrade;
 mod last_lines;
 mod level_changes;
 mod list_gains;
@@ -40,22 +32,17 @@ mod machine;
 mod manifests;
 mod measured;
 mod members;
-mod node_files;
 mod nodes;
 mod operators;
 mod os;
-mod ownership;
 mod recovery;
 mod releases;
 mod removal;
 mod retries;
 mod roles;
-mod rollout_request;
 mod rollouts;
 mod server;
-mod slot;
 mod standard;
-pub mod survey;
 mod time;
 mod tokens;
 mod units;
@@ -71,19 +58,20 @@ use tonic::{Request, Response, Status};
 
 pub use access::check_forwarded;
 use context::CallContext;
-pub use context::OperatorContext;
-pub use server::serve;
+pub(crate) use context::OperatorContext;
+pub(crate) use server::serve;
 
 use super::listen::OperatorPeer;
+use crate::operations::Caller;
 
 /// The service on one control-plane node.
 #[derive(Debug, Clone)]
-pub struct OperatorService {
+pub(crate) struct OperatorService {
     context: Arc<OperatorContext>,
 }
 
 impl OperatorService {
-    pub fn new(context: Arc<OperatorContext>) -> Self {
+    pub(crate) fn new(context: Arc<OperatorContext>) -> Self {
         Self { context }
     }
 }
@@ -106,7 +94,7 @@ fn caller<T: prost::Message>(
     let encoded = || request.get_ref().encode_to_vec();
     let request = retries::request_id(&peer.key, method, request.metadata(), &encoded)?;
     crate::config::host::count_operator_call();
-    Ok(CallContext { key: peer.key, actor, address: peer.remote.ip(), node, deadline, request })
+    Ok(CallContext { caller: Caller { actor, deadline, request }, key: peer.key, node })
 }
 
 /// Returns the node that a call names in its metadata.

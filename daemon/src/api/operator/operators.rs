@@ -23,7 +23,7 @@ impl OperatorContext {
         request: wire::AddOperatorRequest,
     ) -> Result<wire::AddOperatorReply, Status> {
         let put = parse_add_operator(caller.actor, request)?;
-        check_nodes(&*self.before_change().await?, &put).map_err(refusal_status)?;
+        check_nodes(&*self.operations.before_change().await?, &put).map_err(refusal_status)?;
         Ok(wire::AddOperatorReply { operator: Some(self.put_operator(caller, put).await?) })
     }
 
@@ -32,7 +32,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ChangeOperatorRequest,
     ) -> Result<wire::ChangeOperatorReply, Status> {
-        let state = self.before_change().await?;
+        let state = self.operations.before_change().await?;
         let known = find(&state, &request.name).map_err(refusal_status)?;
         let put = parse_change_operator(caller.actor, known, request, cluster_now(&state))?;
         check_nodes(&state, &put).map_err(refusal_status)?;
@@ -45,8 +45,8 @@ impl OperatorContext {
         put: PutOperator,
     ) -> Result<wire::OperatorAccount, Status> {
         let key = put.public_key;
-        self.commit(caller, Command::PutOperator(put), &()).await?;
-        let state = self.current().await?;
+        self.operations.commit(caller, Command::PutOperator(put), &()).await?;
+        let state = self.operations.current().await?;
         let operator = state.operator(&key);
         let operator = operator.ok_or_else(|| Status::not_found("it was removed meanwhile"))?;
         Ok(view::operator(operator, cluster_now(&state)))
@@ -57,12 +57,13 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RemoveOperatorRequest,
     ) -> Result<wire::RemoveOperatorReply, Status> {
-        let state = self.before_change().await?;
+        let state = self.operations.before_change().await?;
         let known = find(&state, &request.name).map_err(refusal_status)?;
         let removed = view::operator(known, cluster_now(&state));
         let (public_key, by) = (known.public_key, caller.actor);
         let reply = wire::RemoveOperatorReply { operator: Some(removed) };
-        self.commit(caller, Command::RemoveOperator(RemoveOperator { public_key, by }), &reply)
+        self.operations
+            .commit(caller, Command::RemoveOperator(RemoveOperator { public_key, by }), &reply)
             .await?;
         Ok(reply)
     }
@@ -72,7 +73,7 @@ impl OperatorContext {
         _: &CallContext,
         _: wire::ListOperatorsRequest,
     ) -> Result<wire::ListOperatorsReply, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         Ok(view::operators(&state, cluster_now(&state)))
     }
 }

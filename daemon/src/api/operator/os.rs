@@ -1,15 +1,12 @@
-//! What Muster OS adds to the operator API: its `node.yaml`, and upgrades that reboot.
+//! The operator call that replaces the `node.yaml` of Muster OS.
 
 use futures::TryStreamExt as _;
 use muster_config::{ConfigDocument, MAX_BYTES, changed_owner_field, for_workers};
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_os::paths::{CONFIG, is_muster_os};
+use muster_os::paths::CONFIG;
 use muster_os::stored::NODE_FILE;
 use muster_pki::Zeroizing;
-use muster_state::command::StartRollout;
-use muster_state::feature_level::IMAGE_UPGRADES;
-use muster_state::rollout::Disruption;
-use muster_state::{AuditAction, ClusterState};
+use muster_state::AuditAction;
 use muster_types::NodeId;
 use tokio::time::timeout;
 use tonic::Status;
@@ -39,15 +36,16 @@ impl OperatorContext {
                 "operator {} is limited to some nodes and may not change {field}, which decides who can open {}; \
                  leave it as it is in `musterctl read {CONFIG}/{NODE_FILE} -n {1}`, or ask an admin for all nodes",
                 operator.name,
-                self.name(&node)
+                self.operations.name(&node)
             )));
         }
         if request.dry_run {
-            return self.call_node(&caller.key, node, call, &request).await;
+            return self.operations.call_node(caller, node, call, &request).await;
         }
-        let subject = subject_on("node.yaml", &self.name(&node));
-        let action = self.record_audit(caller, AuditAction::ReplaceNodeFile, &subject).await?;
-        action.finish(self.call_node(&caller.key, node, call, &request).await).await
+        let subject = subject_on("node.yaml", &self.operations.name(&node));
+        let action =
+            self.operations.record_audit(caller, AuditAction::ReplaceNodeFile, &subject).await?;
+        action.finish(self.operations.call_node(caller, node, call, &request).await).await
     }
 
     /// Compares a file with the one that the node has. A worker knows no operator's limits, so it cannot decide.
@@ -59,8 +57,10 @@ impl OperatorContext {
     ) -> Result<Option<&'static str>, Status> {
         // The node's own refusal says best what is wrong with the file, or with the node.
         let check = wire::ReplaceNodeFileRequest { text: text.to_owned(), dry_run: true };
-        let _: wire::ReplaceNodeFileReply =
-            self.call_node(&caller.key, node, OperatorMethod::ReplaceNodeFile, &check).await?;
+        let _: wire::ReplaceNodeFileReply = self
+            .operations
+            .call_node(caller, node, OperatorMethod::ReplaceNodeFile, &check)
+            .await?;
         let request = wire::ReadFileRequest { path: format!("{CONFIG}/{NODE_FILE}") };
         let mut pieces =
             self.stream_from_target(caller, OperatorMethod::ReadFile, &request).await?;
@@ -77,25 +77,5 @@ impl OperatorContext {
         let late = |_| Status::unavailable("the node has not sent its node.yaml in time");
         timeout(caller.node_timeout(), read).await.map_err(late)??;
         Ok(changed_owner_field(&String::from_utf8_lossy(&stored), text))
-    }
-
-    /// Adds the drains to a plan that changes the image of its nodes.
-    pub(super) fn add_image_drains(
-        &self,
-        (state, plan): (&ClusterState, &mut StartRollout),
-        upgrade: &wire::disruption::Upgrade,
-    ) {
-        let (Disruption::Upgrade { release } | Disruption::Rollback { release }) = &plan.disruption
-        else {
-            return;
-        };
-        if !self.participant.releases.has_image(release).unwrap_or_else(is_muster_os) {
-            return;
-        }
-        // The pods of an only node could run nowhere else.
-        let has_others = state.kubernetes().is_some() && state.members().nth(1).is_some();
-        if has_others && !upgrade.skips_drain && state.feature_level() >= IMAGE_UPGRADES {
-            (plan.drains, plan.options.reboots) = (vec![true; plan.nodes.len()], true);
-        }
     }
 }

@@ -65,14 +65,16 @@ impl OperatorContext {
             ));
         }
         match plan.raft_source.and_then(|node| survivors.get_key_value(&node)) {
-            None => drop(self.propose(Command::Recover(plan.command)).await?),
+            None => drop(self.operations.propose(Command::Recover(plan.command)).await?),
             Some((node, SurvivingNode { raft, .. })) => {
                 let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index.0);
                 let request =
                     TakeOverRequest { command: encode(&plan.command), term, leader, index };
-                let call = (OperatorMethod::Recover, &request);
-                let TakeOverReply {} =
-                    self.call_node_within(TAKEOVER_TIMEOUT, &caller.key, *node, call).await?;
+                let call = OperatorMethod::Recover;
+                let TakeOverReply {} = self
+                    .operations
+                    .call_node_within(caller, *node, call, &request, TAKEOVER_TIMEOUT)
+                    .await?;
             }
         }
         Ok(wire::RecoverReply { plan: Some(message) })
@@ -109,9 +111,16 @@ impl OperatorContext {
         caller: &CallContext,
         member: &Member,
     ) -> Result<wire::NodeInventory, Status> {
-        let call = (OperatorMethod::PlanRecovery, &wire::PlanRecoveryRequest {});
+        let call = OperatorMethod::PlanRecovery;
         let found = match self
-            .call_node_within(INVENTORY_TIMEOUT, &caller.key, member.id, call)
+            .operations
+            .call_node_within(
+                caller,
+                member.id,
+                call,
+                &wire::PlanRecoveryRequest {},
+                INVENTORY_TIMEOUT,
+            )
             .await
         {
             Ok(found) => found,

@@ -1,21 +1,18 @@
-//! Operator calls about releases. An import fills this node's disk; the catalogue then makes every other node
-//! fetch the release.
+//! Operator calls about releases.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use muster_messages::operator as wire;
-use muster_release::{Digest, SignedManifest, TrustedKeys};
-use muster_state::command::{AddRelease, RemoveRelease};
+use muster_release::{Digest, SignedManifest};
+use muster_state::command::RemoveRelease;
 use muster_state::{ClusterState, Command, Release};
 use muster_types::error::chain;
-use muster_units::releases::ReleaseError;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
-use crate::releases::{NO_KEYS, first_keys, keys_in_force, trusted_keys};
+use crate::operations::releases::{blocking, trust};
 
 impl OperatorContext {
     pub(super) async fn import_release(
@@ -23,43 +20,9 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::ImportReleaseRequest,
     ) -> Result<wire::ImportReleaseReply, Status> {
-        let state = self.current().await?;
         let signed = SignedManifest::from_head(&request.head);
         let signed = signed.map_err(|error| Status::invalid_argument(chain(&error)))?;
-        if signed.manifest().is_of_images() || signed.manifest().is_of_objects() {
-            return Err(Status::invalid_argument("the release has no musterd"));
-        }
-        verify(&state, &signed)?;
-        // Before the programs are sent.
-        let add = AddRelease { release: Release::of(&signed), by: caller.actor };
-        let command = Command::AddRelease(Box::new(add));
-        state
-            .check_feature_level(command.feature_level())
-            .map_err(super::context::refusal_status)?;
-        state.check_new_release(&Release::of(&signed)).map_err(super::context::refusal_status)?;
-        let store = self.participant.releases.store().clone();
-        let stored = blocking(move || store.create(&signed)).await?;
-        let is_listed = state.releases().iter().any(|release| release.digest == stored.digest());
-        // The only node that had all of it may be lost.
-        let is_known =
-            is_listed && state.members_without(&stored.digest()).count() < state.members().len();
-        let mut reply = wire::ImportReleaseReply {
-            node: self.name(&self.group.me()),
-            accepts_compressed: true,
-            ..wire::ImportReleaseReply::default()
-        };
-        if is_known {
-            return Ok(reply);
-        }
-        stored.set_uploaded_at(Some(Instant::now().into_std()));
-        let (releases, release) = (self.participant.releases.clone(), Arc::clone(&stored));
-        let has_searched = blocking(move || releases.reuse(&release)).await?;
-        reply.missing = stored.held().missing().filter_map(|one| u32::try_from(one).ok()).collect();
-        reply.is_searching = !has_searched && !reply.missing.is_empty();
-        if stored.is_complete() {
-            self.commit(caller, command, &reply).await?;
-        }
-        Ok(reply)
+        Ok(self.operations.import_release(caller, signed).await?)
     }
 
     pub(super) async fn upload_release_chunk(
@@ -86,12 +49,12 @@ impl OperatorContext {
         caller: &CallContext,
         _: wire::ListReleasesRequest,
     ) -> Result<wire::ListReleasesReply, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         let is_missing =
             |release: &Release| state.members_without(&release.digest).next().is_some();
         // Only what is not complete everywhere needs the nodes themselves.
         let nodes = if state.releases().iter().any(is_missing) {
-            self.status_of_all(caller, caller.node_timeout()).await
+            self.operations.status_of_all(caller, caller.node_timeout()).await
         } else {
             Vec::new()
         };
@@ -114,7 +77,7 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RemoveReleaseRequest,
     ) -> Result<wire::RemoveReleaseReply, Status> {
-        let state = self.before_change().await?;
+        let state = self.operations.before_change().await?;
         let of_version = |release: &&Release| release.version.to_string() == request.version;
         let found: Vec<_> = state.releases().iter().filter(of_version).collect();
         if found.is_empty() {
@@ -132,47 +95,11 @@ impl OperatorContext {
         };
         // One for each architecture. The last command completes the request.
         for release in &found[1..] {
-            self.propose(remove(release)).await?;
+            self.operations.propose(remove(release)).await?;
         }
-        self.commit(caller, remove(found[0]), &reply).await?;
+        self.operations.commit(caller, remove(found[0]), &reply).await?;
         Ok(reply)
     }
-}
-
-/// Refuses a release that the keys of the configuration have not signed.
-pub(super) fn verify(state: &ClusterState, signed: &SignedManifest) -> Result<(), Status> {
-    let next = "sign it with a key of cluster.releases.keys: `musterctl release sign`";
-    let verified = signed.verify(&keys(state)?);
-    verified.map(drop).map_err(|error| Status::failed_precondition(format!("{error}; {next}")))
-}
-
-fn trust(state: &ClusterState) -> Result<muster_config::ReleaseTrust, Status> {
-    let config = crate::config::agreed::of_state(state).map_err(Status::failed_precondition)?;
-    Ok(keys_in_force(config.releases(), first_keys(state)))
-}
-
-/// Returns the keys that the cluster trusts.
-fn keys(state: &ClusterState) -> Result<TrustedKeys, Status> {
-    let keys = trusted_keys(&trust(state)?);
-    let keys = keys.map_err(|error| Status::failed_precondition(error.to_string()))?;
-    keys.ok_or_else(|| Status::failed_precondition(NO_KEYS))
-}
-
-/// Runs work on the disk.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ReleaseError> + Send + 'static,
-) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
-    let done = done.map_err(|error| Status::internal(error.to_string()))?;
-    done.map_err(|error| {
-        let why = chain(&error);
-        match error {
-            ReleaseError::WrongChunk(_) => Status::invalid_argument(why),
-            ReleaseError::NotLoaded => Status::unavailable(why),
-            ReleaseError::DiskFull { .. } => Status::resource_exhausted(why),
-            _ => Status::failed_precondition(why),
-        }
-    })
 }
 
 /// Describes a release, with the members that lack a part of it.

@@ -9,7 +9,7 @@ use muster_services::BoxStream;
 use muster_state::codec::{decode, encode};
 use muster_state::command::RequestId;
 use muster_state::feature_level::REQUEST_IDS;
-use muster_state::{Command, CommandOutcome, MAX_KEPT_REPLY, RequestResult};
+use muster_state::{Command, MAX_KEPT_REPLY, RequestResult};
 use muster_types::OperatorKey;
 use muster_types::error::chain;
 use muster_types::wire::{NODE_METADATA, NOT_BEGUN_METADATA, REQUEST_ID_METADATA};
@@ -20,8 +20,9 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tracing::debug;
 
-use super::audit::not_recorded;
-use super::context::{CallContext, OperatorContext, audited_refusal, not_begun};
+use super::context::{CallContext, OperatorContext};
+use crate::operation_error::OperationError;
+use crate::operations::audit::not_recorded;
 
 /// Longest request id, in bytes.
 const MAX_ID: usize = 128;
@@ -35,7 +36,7 @@ const EARLIER_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The way in which a call makes its change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
-    /// One command, which [`OperatorContext::commit`] proposes together with the reply.
+    /// One command, which `Operations::commit` proposes together with the reply.
     Command,
     /// An action outside of the replicated state. Only the attempt that has claimed it may run.
     Action,
@@ -121,7 +122,7 @@ fn first_reply<const S: bool, R: KeptReply<S>>(
     first: RequestResult,
     own: Option<R>,
 ) -> Result<R, Status> {
-    first.outcome.into_result().map_err(audited_refusal)?;
+    first.outcome.into_result().map_err(OperationError::audited)?;
     first.reply.and_then(|bytes| R::from_bytes(&bytes)).or(own).ok_or_else(|| {
         Status::already_exists(
             "the change was made, and its reply is not kept; see `musterctl audit`",
@@ -173,21 +174,6 @@ impl OperatorContext {
         }
     }
 
-    /// Proposes the command of a call under its request id. `reply` has the fields that are known before it is applied.
-    pub(super) async fn commit(
-        &self,
-        caller: &CallContext,
-        command: Command,
-        reply: &(impl Message + Default),
-    ) -> Result<CommandOutcome, Status> {
-        let Some(id) = caller.request else { return self.propose(command).await };
-        let outcome = self.propose(self.group.identify(id, command, reply.to_bytes())).await?;
-        if self.result_of(id).is_none() {
-            self.current().await?;
-        }
-        Ok(outcome)
-    }
-
     fn result_of(&self, id: RequestId) -> Option<RequestResult> {
         self.group.state().request_result(id).cloned()
     }
@@ -205,7 +191,10 @@ impl OperatorContext {
             }
             match effect {
                 Effect::Command | Effect::ByHandler => Ok(None),
-                Effect::Steps => self.before_change().await.map(|_| None),
+                Effect::Steps => {
+                    self.operations.before_change().await?;
+                    Ok(None)
+                }
                 Effect::Action => self.claim(id, patience).await.map(Some),
             }
         })
@@ -220,14 +209,14 @@ impl OperatorContext {
         loop {
             if self.result_of(turn).is_none() {
                 let claim = self.group.identify(turn, Command::Barrier, Some(encode(&own)));
-                let mut claimed = self.propose_audit(claim).await;
+                let mut claimed = self.operations.propose_audit(claim).await;
                 if claimed.is_ok() && self.result_of(turn).is_none() {
-                    claimed = self.current().await.map(drop);
+                    claimed = self.operations.current().await.map(drop);
                 }
                 if let Err(error) = claimed {
                     // It may still be committed.
                     drop(self.record_result(own, None));
-                    return Err(not_begun(not_recorded(&error)));
+                    return Err(not_recorded(&error).into());
                 }
             }
             let holder = self.result_of(turn).and_then(|claim| decode(&claim.reply?, "claim").ok());

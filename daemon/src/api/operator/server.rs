@@ -21,7 +21,6 @@ use super::{OperatorContext, OperatorService};
 use crate::api::denials::{self, Denials};
 use crate::api::listen::{self, Admission};
 use crate::process::clock::cluster_now;
-use crate::raft::RaftGroup;
 use crate::startup::ports::OperatorPort;
 
 /// Age at which a connection ends as soon as it has no call. Clients connect again, and idle ones leave
@@ -46,21 +45,21 @@ fn connection_role(state: &ClusterState, key: &OperatorKey) -> Option<OperatorRo
 }
 
 /// Serves operators until `stop`. Waits for the port while it is busy.
-pub async fn serve(
+pub(crate) async fn serve(
     port: OperatorPort,
-    group: RaftGroup,
     certificate: watch::Receiver<Option<ServerCertificate>>,
     context: Arc<OperatorContext>,
     stop: CancellationToken,
 ) {
     let Some(listener) = stop.run_until_cancelled(port.into_listener()).await else { return };
+    let group = context.group.clone();
     let operators = group.clone();
     let role_of = move |key: &OperatorKey| connection_role(&operators.state(), key);
     let known = role_of.clone();
     let is_operator = move |key: &OperatorKey| known(key).is_some();
     let tls = operator_server_config(move || certificate.borrow().clone(), is_operator);
     let (ready, connections) = mpsc::channel(16);
-    let deferred = context.deferred_audit.clone();
+    let deferred = context.operations.deferred_audit.clone();
     let calls = context.api_calls.clone();
     let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();

@@ -20,17 +20,18 @@ impl OperatorContext {
         request: wire::SetTimeRequest,
     ) -> Result<wire::SetTimeReply, Status> {
         let (time, received) = (UnixMillis::from_millis(request.time_ms), Instant::now());
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         let asked = (state.control_plane_ids().into_iter())
-            .map(|node| self.status_of(caller, node, caller.node_timeout()));
+            .map(|node| self.operations.status_of(caller, node, caller.node_timeout()));
         let nodes = futures::future::join_all(asked).await;
         let unable = (!muster_os::paths::is_muster_os())
-            .then(|| not_muster_os(&self.name(&self.group.me())));
+            .then(|| not_muster_os(&self.operations.name(&self.group.me())));
         let refusal = unable.or_else(|| nodes.iter().flatten().find_map(obstacle));
         if let Some(why) = refusal.or_else(|| unusable(&state, time)) {
             return Err(Status::failed_precondition(why));
         }
-        let action = self.record_audit(caller, AuditAction::SetTime, &time.to_rfc3339()).await?;
+        let action =
+            self.operations.record_audit(caller, AuditAction::SetTime, &time.to_rfc3339()).await?;
         let set = clock_control::set_for_cluster(time.saturating_add(received.elapsed()));
         let set = set.map_err(|error| Status::internal(chain(&error)));
         action.finish(set.map(|step_ms| wire::SetTimeReply { step_ms })).await

@@ -29,7 +29,7 @@ impl OperatorContext {
             ));
         }
         let token = create.token.clone();
-        self.commit(caller, Command::CreateToken(create), &()).await?;
+        self.operations.commit(caller, Command::CreateToken(create), &()).await?;
         let token = self.updated_token(&token, |_, _| true).await?;
         Ok(wire::CreateTokenReply { token: Some(token) })
     }
@@ -45,7 +45,7 @@ impl OperatorContext {
             return Ok(wire::RevokeTokenReply { token: Some(deleted) });
         }
         let revoke = RevokeToken { token: token.clone(), by: caller.actor };
-        self.commit(caller, Command::RevokeToken(revoke), &()).await?;
+        self.operations.commit(caller, Command::RevokeToken(revoke), &()).await?;
         let revoked = |token: &TokenRecord, now| token.status(now) == TokenStatus::Revoked;
         let token = self.updated_token(&token, revoked).await?;
         Ok(wire::RevokeTokenReply { token: Some(token) })
@@ -58,12 +58,12 @@ impl OperatorContext {
         caller: &CallContext,
         id: &TokenId,
     ) -> Result<Option<wire::Token>, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         let Some(token) = state.token(id).filter(|token| token.revoked_at.is_some()) else {
             return Ok(None);
         };
         let delete = RevokeToken { token: id.clone(), by: caller.actor };
-        self.propose(Command::DeleteToken(delete)).await?;
+        self.operations.propose(Command::DeleteToken(delete)).await?;
         Ok(Some(view::token(id, token, cluster_now(&state))))
     }
 
@@ -77,7 +77,7 @@ impl OperatorContext {
     ) -> Result<wire::Token, Status> {
         let own = self.group.state();
         let is_applied = own.token(id).is_some_and(|token| has_change(token, cluster_now(&own)));
-        let state = if is_applied { own } else { self.current().await? };
+        let state = if is_applied { own } else { self.operations.current().await? };
         let token = state.token(id).ok_or_else(|| Status::not_found(format!("no token {id}")))?;
         Ok(view::token(id, token, cluster_now(&state)))
     }
@@ -87,7 +87,7 @@ impl OperatorContext {
         _: &CallContext,
         _: wire::ListTokensRequest,
     ) -> Result<wire::ListTokensReply, Status> {
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         Ok(view::tokens(&state, cluster_now(&state)))
     }
 }

@@ -17,6 +17,7 @@ use tonic::Status;
 use super::OperatorContext;
 use super::audit::subject_on;
 use super::context::{CallContext, not_begun};
+use crate::operation_error::OperationError;
 use crate::raft::grpc_status::unavailable;
 use crate::status::unit_orders::disruption_of;
 
@@ -45,8 +46,8 @@ impl OperatorContext {
             Action::Stop => AuditAction::StopUnit,
             Action::Restart => AuditAction::RestartUnit,
         };
-        let subject = subject_on(&request.unit, &self.name(&node));
-        let action = self.record_audit(caller, action, &subject).await?;
+        let subject = subject_on(&request.unit, &self.operations.name(&node));
+        let action = self.operations.record_audit(caller, action, &subject).await?;
         action.finish(Box::pin(self.control(caller, node, &request)).await).await
     }
 
@@ -57,12 +58,13 @@ impl OperatorContext {
         request: &wire::ControlUnitRequest,
     ) -> Result<wire::ControlUnitReply, Status> {
         let order = || {
-            let call = (OperatorMethod::ControlUnit, request);
-            self.call_node_within::<_, wire::ControlUnitReply>(
-                ACTION_TIMEOUT,
-                &caller.key,
+            let call = OperatorMethod::ControlUnit;
+            self.operations.call_node_within::<_, wire::ControlUnitReply>(
+                caller,
                 node,
                 call,
+                request,
+                ACTION_TIMEOUT,
             )
         };
         let operation =
@@ -86,7 +88,7 @@ impl OperatorContext {
             return Ok(wire::ControlUnitReply { unit: self.unit(caller, &request.unit).await? });
         }
         let accepts_outage = operation.affects_etcd() && stopping.is_empty();
-        let mut slot = self.take_slot(caller, node, (operation, accepts_outage)).await?;
+        let mut slot = self.operations.take_slot(caller, node, operation, accepts_outage).await?;
         self.check_etcd_majority(&node, stopping).await?;
         // Another call may have replaced the process while this one waited.
         let before = self.unit(caller, &request.unit).await.map_err(not_begun)?.unwrap_or(before);
@@ -135,25 +137,36 @@ impl OperatorContext {
         {
             return Ok(None);
         }
-        let observed = self.observe(&state, None, Vec::new()).await.map_err(not_begun)?;
+        let observed = self
+            .operations
+            .observe(&state, None, Vec::new())
+            .await
+            .map_err(OperationError::not_begun)?;
         let gate = obstacles(&state, &observed, &node, (SettleTime(Duration::ZERO), allow_outage));
         let health = observed.nodes.get(&node).filter(|health| health.waiting_for.is_none());
         let Some(health) = health.filter(|_| gate.is_empty()) else { return Ok(None) };
         self.check_etcd_majority(&node, stopping).await?;
-        self.propose(start).await?;
-        let state = self.current().await?;
+        self.operations.propose(start).await?;
+        let state = self.operations.current().await?;
         let rollout = state.rollouts().find(|rollout| rollout.nonce == nonce);
         let rollout = rollout.map_or_default(|rollout| rollout.id);
         // The leader would grant it too, after a snapshot of etcd.
         let step = RolloutStep::Grant { node, instance: health.instance };
         let granted = self.group.propose(Command::StepRollout(StepRollout { rollout, step })).await;
         granted.map_err(|error| unavailable(&error))?;
-        let state = self.current().await?;
+        let state = self.operations.current().await?;
         if state.rollout().is_some_and(|it| it.id == rollout) && !state.holds_slot(&node, rollout) {
             // Another call has taken the slot since the gate. The restart must not follow at an unknown time.
             let (action, by) = (RolloutAction::Abort { force: false }, AuditActor::Cluster);
-            self.propose(Command::ControlRollout(ControlRollout { rollout, action, by })).await?;
-            return Ok(self.current().await?.holds_slot(&node, rollout).then_some(rollout));
+            self.operations
+                .propose(Command::ControlRollout(ControlRollout { rollout, action, by }))
+                .await?;
+            return Ok(self
+                .operations
+                .current()
+                .await?
+                .holds_slot(&node, rollout)
+                .then_some(rollout));
         }
         Ok(Some(rollout))
     }

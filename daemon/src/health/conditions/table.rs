@@ -320,6 +320,15 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: self_management::object,
     },
     Condition {
+        id: "controllers",
+        name: "the controllers of the control plane work",
+        severity: Warning,
+        scope: Always,
+        reads: &[ControlPlane],
+        next: "logs musterd -n NODE",
+        rule: |of| of.each_node(|node| warnings::failing_controllers(of.state, node)),
+    },
+    Condition {
         id: "disk-space",
         name: "disks have free space",
         severity: Warning,
@@ -465,7 +474,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "kubernetes-watches",
-        name: "routes, DNS and GitOps follow the Kubernetes API",
+        name: "routes and DNS follow the Kubernetes API",
         severity: Warning,
         scope: Kubernetes,
         reads: &[Nodes],

@@ -225,6 +225,29 @@ fn each_unit_of_kubernetes_has_its_own_check() {
     );
 }
 
+fn failing_controller(millis: u64) -> wire::ControllerStatus {
+    wire::ControllerStatus {
+        name: "gitops".to_owned(),
+        failing_ms: Some(millis),
+        last_error: "denied".to_owned(),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_controller_of_the_control_plane_is_reported_once_it_keeps_failing() {
+    let state = TestReplica::with_etcd(3).state;
+    let node = |name: &str, millis| wire::NodeStatusReply {
+        name: name.to_owned(),
+        controllers: vec![failing_controller(millis)],
+        ..Default::default()
+    };
+    let nodes = vec![node("node-1", 9_999), node("node-2", 10_000), node("worker", 10_000)];
+    let checks = all(&HealthInputs { nodes, ..inputs(&state) });
+    let check = checks.iter().find(|check| check.id == "controllers").unwrap();
+    assert!(check.warning && check.nodes == ["node-2"], "{check:?}");
+}
+
 /// The bug: a worker could show any text as an error of etcd, and the warning named no node.
 #[test]
 fn a_rejection_by_etcd_counts_from_the_control_plane_only_and_names_the_node() {
@@ -314,6 +337,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         lacks_pod_security: true,
         failing_watches: vec!["the nodes: forbidden".to_owned()],
+        controllers: vec![failing_controller(10_000)],
         machine_warnings: vec!["swap is on".to_owned()],
         secret_files: vec!["/root/node.yaml".to_owned()],
         config: Some(wire::NodeConfigStatus {

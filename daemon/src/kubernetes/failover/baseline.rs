@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// The last probe of each member.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Baseline(watch::Sender<BTreeMap<NodeId, LastProbe>>);
+pub(crate) struct Baseline(watch::Sender<BTreeMap<NodeId, LastProbe>>);
 
 #[derive(Debug)]
 struct LastProbe {
@@ -44,8 +44,8 @@ impl Baseline {
     }
 
     /// Probes the members that are due. Never returns.
-    pub(super) async fn keep(
-        &self,
+    pub(crate) async fn keep(
+        self,
         trust: watch::Receiver<Arc<ClusterTrust>>,
         mut liveness: watch::Receiver<LivenessView>,
     ) {

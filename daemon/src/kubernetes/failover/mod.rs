@@ -3,35 +3,38 @@
 //! Gossip only raises the question, because it also misses a `musterd` that restarts or hangs. The answer comes from the
 //! machine's kernel, which a majority of the voters must have asked in vain. In any doubt, the node is left to Kubernetes.
 
-mod baseline;
+pub(super) mod baseline;
 mod verdict;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_gossip::{LivenessState, LivenessView};
 use muster_kubernetes::api::nodes::KubernetesNode;
-use muster_kubernetes::api::watch::WatchCache;
-use muster_kubernetes::api::{KubernetesApiClient, dead_node};
+use muster_kubernetes::api::watch::{WatchCache, WatchedObjects};
+use muster_kubernetes::api::{ApiError, KubernetesApiClient, dead_node};
 use muster_kubernetes::network::{MACHINE_PROBE_TIME, MachineProbe, probe_machine};
 use muster_kubernetes::spec::{KeyFile, SpecReceiver};
 use muster_messages::node::{CheckHealthRequest, ProbeMachineRequest};
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::RecordEvent;
 use muster_state::feature_level::FAST_FAILOVER;
-use muster_state::{Command, ObservedEvent};
+use muster_state::{ClusterState, Command, ObservedEvent};
 use muster_types::error::chain;
 use muster_types::{NodeId, NodeName};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use self::baseline::{Baseline, machine_address};
 use self::verdict::{Tally, is_mass_failure};
 use crate::config::agreed;
+use crate::controller::{Controller, UNTIL_CHANGED, next_result};
 use crate::process::clock;
 use crate::raft::RaftGroup;
 use crate::status::LocalNode;
@@ -51,73 +54,103 @@ pub(crate) async fn is_silent(own: &LocalNode, node: &NodeId) -> bool {
     probe_machine(address).await == MachineProbe::Silent
 }
 
-/// The controller. Every control-plane node follows the missing members, and the leader acts.
-#[derive(Debug)]
+/// What the controller shares with the tasks that follow one missing member each.
+#[derive(Clone)]
+pub(super) struct Failover {
+    pub(super) own: Arc<LocalNode>,
+    pub(super) group: RaftGroup,
+    pub(super) liveness: watch::Receiver<LivenessView>,
+    pub(super) nodes: WatchCache<KubernetesNode>,
+    pub(super) specs: SpecReceiver,
+    pub(super) baseline: Baseline,
+    /// True while so many ready Nodes are missing that the network is the likelier cause.
+    pub(super) is_mass_failure: watch::Sender<bool>,
+}
+
 pub(super) struct FailoverController {
-    own: Arc<LocalNode>,
-    group: RaftGroup,
-    liveness: watch::Receiver<LivenessView>,
-    nodes: WatchCache<KubernetesNode>,
-    specs: SpecReceiver,
-    baseline: Baseline,
-    /// The missing members that Kubernetes takes for ready are too many.
-    holds_back: watch::Sender<bool>,
+    failover: Failover,
+    /// Changes of the Nodes since the last round.
+    nodes: watch::Receiver<Option<WatchedObjects<KubernetesNode>>>,
+    followed: BTreeSet<NodeId>,
+    followers: JoinSet<NodeId>,
+    /// The last error of each follower, until that one succeeds or ends.
+    errors: watch::Sender<BTreeMap<NodeId, String>>,
 }
 
 impl FailoverController {
-    pub(super) fn new(
-        (own, group): (Arc<LocalNode>, RaftGroup),
-        liveness: watch::Receiver<LivenessView>,
-        nodes: WatchCache<KubernetesNode>,
-        specs: SpecReceiver,
-    ) -> Self {
-        let (baseline, holds_back) = (Baseline::default(), watch::Sender::default());
-        Self { own, group, liveness, nodes, specs, baseline, holds_back }
+    pub(super) fn new(failover: Failover) -> Self {
+        Self {
+            nodes: failover.nodes.subscribe(),
+            failover,
+            followed: BTreeSet::new(),
+            followers: JoinSet::new(),
+            errors: watch::Sender::default(),
+        }
+    }
+}
+
+impl Controller for FailoverController {
+    const NAME: &'static str = "failover";
+
+    /// Starts a follower for each missing member.
+    async fn round(&mut self) -> anyhow::Result<Duration> {
+        self.failover.liveness.mark_unchanged();
+        self.nodes.mark_unchanged();
+        if !self.failover.is_enabled() {
+            return Ok(UNTIL_CHANGED);
+        }
+        let mut missing = self.failover.missing();
+        missing.retain(|(_, name)| self.failover.is_ready(name));
+        let ready = self.nodes.borrow().iter().flatten().filter(|(_, it)| it.is_ready()).count();
+        let are_too_many = is_mass_failure(missing.len(), ready);
+        self.failover.is_mass_failure.send_replace(are_too_many);
+        if are_too_many {
+            bail!("{} nodes have vanished at once, so their pods stay", missing.len());
+        }
+        for (node, name) in missing {
+            if self.followed.insert(node) {
+                let follower = self.failover.clone().follow(node, name, self.errors.clone());
+                self.followers.spawn(follower);
+            }
+        }
+        if let Some(error) = self.errors.borrow().values().next() {
+            bail!(error.clone());
+        }
+        Ok(if self.followed.is_empty() { UNTIL_CHANGED } else { PROBE_PAUSE })
     }
 
-    /// Runs until it is dropped.
-    pub(super) async fn run(self) {
-        let baseline = self.baseline.keep(self.own.trust.clone(), self.liveness.clone());
-        tokio::join!(Box::pin(baseline), Box::pin(self.follow_members()));
+    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
+        (state.config_version(), state.feature_level())
     }
 
-    async fn follow_members(&self) {
-        let (mut liveness, mut nodes) = (self.liveness.clone(), self.nodes.subscribe());
-        let (mut followed, mut followers) = (BTreeSet::new(), FuturesUnordered::new());
-        loop {
-            liveness.mark_unchanged();
-            nodes.mark_unchanged();
-            let mut missing = self.missing();
-            missing.retain(|(_, name)| self.is_ready(name));
-            let ready =
-                (self.nodes.borrow().iter().flatten()).filter(|(_, it)| it.is_ready()).count();
-            let holds_back = is_mass_failure(missing.len(), ready);
-            if !self.holds_back.send_replace(holds_back) && holds_back && self.is_in_charge() {
-                warn!(missing = missing.len(), ready, "many nodes have vanished; their pods stay");
-            }
-            for (node, name) in missing.into_iter().filter(|_| !holds_back) {
-                if followed.insert(node) {
-                    followers.push(self.follow(node, name));
-                }
-            }
-            let changed = async {
-                sleep(INTERVAL).await;
-                tokio::select! {
-                    Ok(()) = liveness.changed() => {}
-                    _ = nodes.changed() => {}
-                }
-            };
-            tokio::select! {
-                Some(node) = followers.next() => drop(followed.remove(&node)),
-                () = changed => {}
+    async fn changed(&mut self) {
+        // Each round looks at all members.
+        sleep(INTERVAL).await;
+        tokio::select! {
+            Ok(()) = self.failover.liveness.changed() => {}
+            Ok(()) = self.nodes.changed() => {}
+            node = next_result(&mut self.followers) => {
+                self.followed.remove(&node);
+                self.errors.send_modify(|errors| drop(errors.remove(&node)));
             }
         }
     }
+}
 
+impl Failover {
     /// Follows a missing member until it returns, or Kubernetes has noticed its loss. Returns its id.
-    async fn follow(&self, node: NodeId, name: NodeName) -> NodeId {
+    async fn follow(
+        self,
+        node: NodeId,
+        name: NodeName,
+        errors: watch::Sender<BTreeMap<NodeId, String>>,
+    ) -> NodeId {
         let mut client = KubernetesApiClient::local(&self.specs, KeyFile::AdminClient);
-        let (since, mut has_withdrawn, mut is_done) = (Instant::now(), false, false);
+        // A new leader begins to follow a member long after its loss.
+        let last_heard = self.liveness.borrow().get(&node).and_then(|seen| seen.last_heard);
+        let since = last_heard.map_or_else(Instant::now, Instant::from);
+        let mut has_withdrawn = false;
+        let mut is_done = false;
         while self.is_missing(&node) && self.is_ready(&name) {
             if is_done || !self.may_withdraw(&node) {
                 sleep(INTERVAL).await;
@@ -125,9 +158,18 @@ impl FailoverController {
             }
             // A suspicion starts the probes, so they overlap with the time in which it may be refuted.
             if Box::pin(self.is_gone(node)).await {
-                let pods = Box::pin(self.withdraw(&mut client, node, &name)).await;
-                has_withdrawn |= pods.is_some_and(|pods| pods.withdrawn > 0);
-                is_done = pods.is_some_and(|pods| pods.left == 0);
+                match Box::pin(self.withdraw(&mut client, node, &name)).await {
+                    Ok(pods) => {
+                        has_withdrawn |= pods.withdrawn > 0;
+                        is_done = pods.left == 0;
+                        errors.send_modify(|errors| drop(errors.remove(&node)));
+                    }
+                    Err(error) => {
+                        let error =
+                            format!("cannot take the pods of {name} out: {}", chain(&error));
+                        errors.send_modify(|errors| drop(errors.insert(node, error)));
+                    }
+                }
             }
             let mut liveness = self.liveness.clone();
             let returned = liveness.wait_for(|view| !is_missing(view, &node));
@@ -148,34 +190,31 @@ impl FailoverController {
         node
     }
 
-    /// Returns `None` after a failure.
     async fn withdraw(
         &self,
         client: &mut KubernetesApiClient,
         node: NodeId,
         name: &NodeName,
-    ) -> Option<dead_node::WithdrawnPods> {
+    ) -> Result<dead_node::WithdrawnPods, ApiError> {
         let is_dead = || {
             let state = self.liveness.borrow().get(&node).map(|seen| seen.state);
             state == Some(LivenessState::Down) && self.may_withdraw(&node)
         };
         let missing = self.missing().into_iter().map(|(_, name)| name).collect();
-        let pods = dead_node::withdraw_pods(client, (name, &missing), is_dead, clock::now_millis());
-        let pods = pods.await.inspect_err(|error| {
-            warn!(node = %name, error = chain(error), "cannot take the pods of a dead machine out");
-        });
-        let pods = pods.ok()?;
+        let now = clock::now_millis();
+        let pods = dead_node::withdraw_pods(client, (name, &missing), is_dead, now).await?;
         if pods.withdrawn > 0 {
             info!(node = %name, ?pods, "a machine is gone; its pods leave their Services");
             let pods = pods.withdrawn.to_string();
             self.record(node, ObservedEvent::PodsWithdrawn { pods }).await;
         }
-        Some(pods)
+        Ok(pods)
     }
 
     /// Lets the voters probe a machine.
     async fn is_gone(&self, node: NodeId) -> bool {
-        let (me, voters) = (self.group.me(), self.group.voters());
+        let me = self.group.me();
+        let voters = self.group.voters();
         let mut probes = FuturesUnordered::new();
         for voter in voters.iter().copied().filter(|voter| *voter != node) {
             probes.push(async move {
@@ -212,23 +251,22 @@ impl FailoverController {
         }
     }
 
-    fn is_in_charge(&self) -> bool {
+    fn is_enabled(&self) -> bool {
         let state = self.group.state();
-        self.group.is_leader()
-            && state.feature_level() >= FAST_FAILOVER
+        state.feature_level() >= FAST_FAILOVER
             && agreed::of_state(&state).is_ok_and(|config| config.has_fast_failover())
     }
 
     fn may_withdraw(&self, node: &NodeId) -> bool {
         let address = machine_address(&self.own.trust.borrow(), node);
-        !*self.holds_back.borrow()
+        !*self.is_mass_failure.borrow()
             && address.is_some_and(|address| self.baseline.has_answered(node, address))
-            && self.is_in_charge()
+            && self.is_enabled()
     }
 
     fn missing(&self) -> Vec<(NodeId, NodeName)> {
-        let (view, trust) =
-            (Arc::clone(&self.liveness.borrow()), Arc::clone(&self.own.trust.borrow()));
+        let view = Arc::clone(&self.liveness.borrow());
+        let trust = Arc::clone(&self.own.trust.borrow());
         let missing = view.keys().filter(|node| is_missing(&view, node));
         missing.filter_map(|node| Some((*node, trust.directory.get(node)?.name.clone()))).collect()
     }
@@ -238,7 +276,8 @@ impl FailoverController {
     }
 
     fn is_ready(&self, name: &NodeName) -> bool {
-        let (nodes, key) = (self.nodes.borrow(), (String::new(), name.to_string()));
+        let nodes = self.nodes.borrow();
+        let key = (String::new(), name.to_string());
         nodes.as_ref().and_then(|nodes| nodes.get(&key)).is_some_and(KubernetesNode::is_ready)
     }
 }

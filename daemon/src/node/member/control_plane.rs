@@ -15,21 +15,21 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{JoinedAs, MemberRuntime, MemberTasks};
+use super::{JoinedAs, MemberRuntime, MemberTasks, controllers};
 use crate::api::hello::neighbours::NeighbourGreeter;
 use crate::api::operator::{self, OperatorContext};
 use crate::audit::file as audit_file;
+use crate::config::source;
 use crate::config::unit_turn::UnitTurn;
-use crate::config::{source, trial};
-use crate::disruption::participant::Participant;
 use crate::disruption::reprieve;
 use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
-use crate::etcd::{membership, outlier, peers};
+use crate::etcd::{outlier, peers};
 use crate::machine::state_dir::StateDir;
 use crate::membership::{directory, founding, report};
+use crate::operations::Operations;
 use crate::pki::operator_reset;
 use crate::pki::renewal::CertificateController;
 use crate::process::fatal::FatalError;
@@ -87,8 +87,8 @@ impl MemberRuntime {
         self.status.set_group(Some(group.clone()));
         compare_with_others(member_tasks, &group, &state);
         member_tasks.stop.run_until_cancelled(replay(&group, promoted.unwrap_or_default())).await;
-        follow_config(member_tasks, &group);
-        let MemberTasks { tasks, stop, .. } = member_tasks;
+        let MemberTasks { tasks, stop, config: agreed, .. } = member_tasks;
+        tasks.spawn("config", source::run(group.clone(), agreed.clone(), stop.clone()));
         if let Some(founding) = founding {
             let (group, stop) = (group.clone(), stop.clone());
             tasks.spawn("founding", async move {
@@ -124,14 +124,14 @@ impl MemberRuntime {
             group: group.clone(),
         };
         tasks.spawn("neighbours", neighbours.run(stop.clone()));
-        let context =
-            OperatorContext::new(group.clone(), self.node_calls, self.api_calls, gossip.liveness());
-        let context = act_for_operators(tasks, Arc::new(context), &self.status, stop);
-        let (port, operators) = (self.operator_port, Arc::clone(&context));
-        let serve =
-            operator::serve(port, group.clone(), server_certificate, operators, stop.clone());
+        let operations =
+            Operations::new(group, self.participant, self.node_calls, gossip.liveness());
+        let operations = Arc::new(operations);
+        let context = Arc::new(OperatorContext::new(Arc::clone(&operations), self.api_calls));
+        let serve = operator::serve(self.operator_port, server_certificate, context, stop.clone());
         tasks.spawn("operators", serve);
-        guard_disruptions(member_tasks, &group, &self.participant, context, &self.status);
+        controllers::start(member_tasks, &operations, &self.status, gossip.liveness());
+        guard_disruptions(member_tasks, &operations, &self.status);
         Ok(())
     }
 }
@@ -145,44 +145,19 @@ async fn replay(group: &RaftGroup, promoted: muster_state::RolesVersion) {
     timeout(REPLAY_TIMEOUT, replayed).await.ok();
 }
 
-/// Starts the tasks that use the handlers of the operator API.
-fn act_for_operators(
-    tasks: &mut crate::process::tasks::CriticalTasks,
-    context: Arc<OperatorContext>,
-    status: &StatusWriter,
-    stop: &CancellationToken,
-) -> Arc<OperatorContext> {
-    tasks
-        .spawn("survey", operator::survey::run(Arc::clone(&context), status.clone(), stop.clone()));
-    tasks.spawn("healing", operator::healing::run(Arc::clone(&context), stop.clone()));
-    tasks.spawn(
-        "release keys",
-        operator::first_release_keys::run(Arc::clone(&context), stop.clone()),
-    );
-    tasks.spawn("gitops", operator::gitops::run(Arc::clone(&context), stop.clone()));
-    context
-}
-
 /// Starts the tasks that decide when a node may go down.
 fn guard_disruptions(
     member_tasks: &mut MemberTasks,
-    group: &RaftGroup,
-    own: &Arc<Participant>,
-    operators: Arc<OperatorContext>,
+    operations: &Arc<Operations>,
     status: &StatusWriter,
 ) {
     let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
+    let group = &operations.group;
+    let own = &operations.participant;
     let observe = || RolloutObserver::new(group, own);
-    tasks.spawn("rollout", rollout::run(operators, observe(), stop.clone()));
+    tasks.spawn("rollout", rollout::run(Arc::clone(operations), observe(), stop.clone()));
     tasks.spawn("scrub", scrub::run(observe(), status.clone(), fatal_sender.clone(), stop.clone()));
     tasks.spawn("reprieve", reprieve::run(Arc::clone(own), group.clone(), stop.clone()));
-}
-
-/// Starts the tasks that read the configuration in the state, and end its trials.
-fn follow_config(member_tasks: &mut MemberTasks, group: &RaftGroup) {
-    let MemberTasks { tasks, stop, config, .. } = member_tasks;
-    tasks.spawn("config", source::run(group.clone(), config.clone(), stop.clone()));
-    tasks.spawn("config-trial", trial::run(group.clone(), stop.clone()));
 }
 
 /// Starts the tasks that compare this node's log, its version, its clock and its replicated state with the others'.
@@ -229,7 +204,7 @@ struct EtcdParts {
 }
 
 impl EtcdParts {
-    /// Starts the unit and the controller of etcd's membership.
+    /// Starts the unit, and the tasks that look after it.
     fn start(
         self,
         member_tasks: &mut MemberTasks,
@@ -273,8 +248,6 @@ impl EtcdParts {
         let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
         tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
         tasks.spawn("etcd-outlier", outlier::run(group.clone(), Arc::clone(node), stop.clone()));
-        let run = membership::run(group.clone(), status.clone(), stop.clone());
-        tasks.spawn("etcd-membership", run);
         Ok(())
     }
 }

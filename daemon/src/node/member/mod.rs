@@ -2,6 +2,7 @@
 //! or is removed.
 
 mod control_plane;
+mod controllers;
 mod gossip;
 mod logged_reasons;
 mod worker;
@@ -287,8 +288,7 @@ impl MemberRuntime {
         self.keep_releases(&mut member_tasks);
         self.answer_updater(&mut member_tasks);
         self.run_kubernetes(&mut member_tasks, cluster, &gossip);
-        let events =
-            events::run(Arc::clone(&self.node), gossip.liveness(), member_tasks.stop.clone());
+        let events = events::run(Arc::clone(&self.node), member_tasks.stop.clone());
         member_tasks.tasks.spawn("events", events);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {

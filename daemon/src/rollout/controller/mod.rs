@@ -16,10 +16,10 @@ use muster_types::text::sanitize;
 use muster_types::{NodeId, NodeName};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
 use tracing::{debug, info};
 
 use self::safeguards::Safeguards;
+use crate::operation_error::{ErrorKind, OperationError};
 use crate::raft::{GroupError, RaftGroup};
 use crate::rollout::observer::{RolloutObserver, relevant};
 use crate::rollout::{convergence, holds};
@@ -37,7 +37,7 @@ pub trait MemberOperations: Send + Sync {
         &self,
         state: &ClusterState,
         remove: RemoveMember,
-    ) -> impl Future<Output = Result<NodeName, Status>> + Send;
+    ) -> impl Future<Output = Result<NodeName, OperationError>> + Send;
 }
 
 /// Runs until `stop`. A reset removes its node through `operators`, as `node remove` does.
@@ -196,9 +196,8 @@ async fn remove(
         let held = group.deadline_time().saturating_duration_since(holder.since);
         holder.node == node && held > rollout.options.deadline.as_duration()
     });
-    if error.code() != Code::Unavailable || is_late {
-        let step =
-            RolloutStep::Halt { reason: format!("{name} is not removed: {}", error.message()) };
+    if error.kind != ErrorKind::Unavailable || is_late {
+        let step = RolloutStep::Halt { reason: format!("{name} is not removed: {error}") };
         log_step(state, rollout, &step);
         group.propose(Command::StepRollout(StepRollout { rollout: rollout.id, step })).await?;
     }

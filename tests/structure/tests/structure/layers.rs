@@ -119,11 +119,13 @@ fn the_graph_holds_what_is_known_to_be_linked() -> Result<()> {
 }
 
 /// The folders of `daemon/src`. Each imports only those before it.
-const DAEMON_LAYERS: [&str; 20] = [
+const DAEMON_LAYERS: [&str; 24] = [
     "process",
     "machine",
     "raft",
+    "operation_error",
     "status",
+    "controller",
     "pki",
     "config",
     "releases",
@@ -138,6 +140,8 @@ const DAEMON_LAYERS: [&str; 20] = [
     "log_forwarding",
     "startup",
     "install",
+    "operations",
+    "self_management",
     "api",
     "node",
 ];

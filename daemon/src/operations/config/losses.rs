@@ -80,7 +80,8 @@ pub(super) fn of_manifests(
     for manifest in after.iter().filter(|_| !changed.is_empty()) {
         remaining.extend(names(manifest).iter().flatten().map(identity));
     }
-    let (mut found, mut room) = (Vec::new(), MAX_LISTED);
+    let mut found = Vec::new();
+    let mut room = MAX_LISTED;
     for manifest in changed {
         let setting = manifest.setting.clone();
         let Some(objects) = names(manifest) else {

@@ -1,31 +1,31 @@
 //! The programs that an upgrade brings, and the consent to a minor version of etcd from which there is no way back.
 
+use crate::operation_error::OperationError;
+use crate::operations::context::Operations;
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_state::command::StartRollout;
 use muster_state::rollout::Disruption;
 use muster_units::units::ProgramVersion;
-use tonic::Status;
 
-use super::OperatorContext;
-
-impl OperatorContext {
+impl Operations {
     /// Returns the programs of the release that a plan upgrades to. Refuses an etcd that nobody has confirmed.
-    pub(super) async fn check_programs(
+    pub(crate) async fn check_programs(
         &self,
-        (state, plan): (&ClusterState, &StartRollout),
+        state: &ClusterState,
+        plan: &StartRollout,
         upgrade: &wire::disruption::Upgrade,
-    ) -> Result<Vec<wire::ReleasedProgram>, Status> {
+    ) -> Result<Vec<wire::ReleasedProgram>, OperationError> {
         let Disruption::Upgrade { release } = &plan.disruption else { return Ok(Vec::new()) };
         let releases = &self.participant.releases;
         let stored = releases.store().get(release).ok_or_else(|| {
-            Status::unavailable(
+            OperationError::unavailable(
                 "this node does not have the release yet; see `musterctl release list`",
             )
         })?;
         let mut programs = stored.manifest().program_versions();
         if let Some(unstated @ None) = programs.get_mut("etcd") {
-            let image = releases.image(release).await.map_err(Status::failed_precondition)?;
+            let image = releases.image(release).await.map_err(OperationError::refused)?;
             *unstated = image.and_then(|image| image.etcd.parse().ok());
         }
         if let Some(Some(new)) = programs.get("etcd")
@@ -34,8 +34,9 @@ impl OperatorContext {
         {
             let members =
                 state.members().filter_map(|member| member.etcd.as_ref()?.version.parse());
-            etcd_refusal(new.into(), members)
-                .map_or(Ok(()), |why| Err(Status::failed_precondition(why)))?;
+            if let Some(why) = etcd_refusal(new.into(), members) {
+                return Err(OperationError::refused(why));
+            }
         }
         let programs = programs.into_iter().map(|(name, version)| wire::ReleasedProgram {
             name,

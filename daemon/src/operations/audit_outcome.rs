@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 use tracing::warn;
 
 use crate::audit::deferred::DeferredAudit;
+use crate::operation_error::OperationError;
 use crate::raft::RaftGroup;
 
 /// Time for which a reply waits for the entry. The action is over, so the entry may also follow.
@@ -18,19 +19,24 @@ const ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An action that is recorded as begun. Dropping it records that it was interrupted.
 #[must_use]
-pub(super) struct BegunAction {
-    pub(super) group: RaftGroup,
+pub(crate) struct BegunAction {
+    pub(crate) group: RaftGroup,
     /// `None` once the result is proposed.
-    pub(super) record: Option<RecordAudit>,
+    pub(crate) record: Option<RecordAudit>,
     /// Takes the result too, if the action has begun without a quorum.
-    pub(super) deferred: Option<DeferredAudit>,
+    pub(crate) deferred: Option<DeferredAudit>,
 }
 
 impl BegunAction {
     /// Records the result, and returns it.
-    pub(super) async fn finish<T>(mut self, result: Result<T, Status>) -> Result<T, Status> {
-        let outcome = match &result {
-            Ok(_) => AuditEntry::OK.to_owned(),
+    pub(crate) async fn finish<T>(self, result: Result<T, Status>) -> Result<T, Status> {
+        self.record_outcome(result.as_ref().map(drop)).await;
+        result
+    }
+
+    async fn record_outcome(mut self, result: Result<(), &Status>) {
+        let outcome = match result {
+            Ok(()) => AuditEntry::OK.to_owned(),
             // The action may have taken place.
             Err(status) if matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable) => {
                 format!("{}{}", AuditEntry::INTERRUPTED_PREFIX, status.message())
@@ -40,25 +46,27 @@ impl BegunAction {
         if let Some(proposal) = self.propose(outcome) {
             timeout(ENTRY_TIMEOUT, proposal).await.ok();
         }
-        result
     }
 
     /// Like [`Self::finish`], for an action that ends with a command. The entry of that command is its success.
-    pub(super) async fn finish_if_failed<T>(
+    pub(crate) async fn finish_if_failed<T>(
         mut self,
-        result: Result<T, Status>,
-    ) -> Result<T, Status> {
-        self.record.take_if(|_| result.is_ok());
-        self.finish(result).await
+        result: Result<T, OperationError>,
+    ) -> Result<T, OperationError> {
+        match &result {
+            Ok(_) => self.record = None,
+            Err(error) => self.record_outcome(Err(&error.clone().into())).await,
+        }
+        result
     }
 
     /// Records the result when the stream ends.
-    pub(super) fn finish_with<T: Send + 'static>(self, replies: BoxStream<T>) -> BoxStream<T> {
+    pub(crate) fn finish_with<T: Send + 'static>(self, replies: BoxStream<T>) -> BoxStream<T> {
         self.finish_with_flaw(replies, None)
     }
 
     /// Like [`Self::finish_with`]. With a `flaw`, a complete stream is recorded as failed.
-    pub(super) fn finish_with_flaw<T: Send + 'static>(
+    pub(crate) fn finish_with_flaw<T: Send + 'static>(
         self,
         replies: BoxStream<T>,
         flaw: Option<String>,
@@ -78,7 +86,8 @@ impl BegunAction {
     }
 
     fn propose(&mut self, outcome: String) -> Option<tokio::task::JoinHandle<()>> {
-        let (group, record) = (self.group.clone(), RecordAudit { outcome, ..self.record.take()? });
+        let group = self.group.clone();
+        let record = RecordAudit { outcome, ..self.record.take()? };
         let deferred = self.deferred.take();
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
             let is_recorded = match deferred {

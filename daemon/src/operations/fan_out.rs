@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::operations::context::{Caller, Operations};
 use futures::{StreamExt as _, stream};
 use muster_gossip::LivenessState;
 use muster_state::{ClusterState, Member};
@@ -11,20 +12,18 @@ use muster_types::wire::NOT_ASKED;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::OperatorContext;
-use super::context::CallContext;
-
 /// Members that are called at a time. The time limit of each call starts at its turn.
 const MAX_CALLS: usize = 256;
 
-impl OperatorContext {
+impl Operations {
     /// Sorts the control plane to the front, and then the workers by their chance to answer. The sort is stable.
-    pub(super) fn sort_by_liveness<T>(
+    pub(crate) fn sort_by_liveness<T>(
         &self,
         items: &mut [T],
         id_of: impl Fn(&T) -> Option<NodeId>,
     ) {
-        let (state, liveness) = (self.group.state(), self.liveness());
+        let state = self.group.state();
+        let liveness = self.liveness();
         items.sort_by_cached_key(|item| {
             let node = id_of(item);
             match node.and_then(|node| liveness.get(&node)).map(|seen| seen.state) {
@@ -38,9 +37,9 @@ impl OperatorContext {
     }
 
     /// Calls these nodes, and returns a result for each. `call` must end by itself.
-    pub(super) async fn call_nodes<A, F: Future<Output = Result<A, Status>>>(
+    pub(crate) async fn call_nodes<A, F: Future<Output = Result<A, Status>>>(
         &self,
-        caller: &CallContext,
+        caller: &Caller,
         mut nodes: Vec<NodeId>,
         call: impl Fn(NodeId) -> F,
     ) -> BTreeMap<NodeId, Result<A, Status>> {
@@ -49,9 +48,9 @@ impl OperatorContext {
     }
 
     /// Like [`Self::call_nodes`] for all members, ordered by name.
-    pub(super) async fn call_members<'a, A, F: Future<Output = Result<A, Status>>>(
+    pub(crate) async fn call_members<'a, A, F: Future<Output = Result<A, Status>>>(
         &self,
-        caller: &CallContext,
+        caller: &Caller,
         state: &'a ClusterState,
         call: impl Fn(NodeId) -> F,
     ) -> Vec<(&'a Member, Result<A, Status>)> {

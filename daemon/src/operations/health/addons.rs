@@ -10,21 +10,20 @@ use muster_types::error::chain;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::OperatorContext;
-use super::context::CallContext;
 use crate::config::agreed;
 use crate::health::addons::are_configured;
 use crate::health::finding::Finding;
 use crate::health::inputs::{AddonReports, Probed};
 use crate::kubernetes::manifest_files;
+use crate::operations::context::{Caller, Operations};
 
 /// Time limit for the API, if the caller waits that long. A busy API server must not make `health` fail.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl OperatorContext {
-    pub(super) async fn addon_reports(
+impl Operations {
+    pub(crate) async fn addon_reports(
         &self,
-        caller: &CallContext,
+        caller: &Caller,
         state: &ClusterState,
     ) -> AddonReports {
         let apis = async {
@@ -34,7 +33,8 @@ impl OperatorContext {
             let now = self.group.deadline_time();
             addons::stuck_nodes(&mut self.local_api()?, now).await.map_err(|error| failed(&error))
         };
-        let (limit, is_late) = (caller.shorten(API_TIMEOUT), AtomicBool::new(false));
+        let limit = caller.shorten(API_TIMEOUT);
+        let is_late = AtomicBool::new(false);
         let (workloads, apis, stuck_nodes) = tokio::join!(
             within(limit, &is_late, Box::pin(self.unready_workloads(state))),
             within(limit, &is_late, Box::pin(apis)),
@@ -47,8 +47,10 @@ impl OperatorContext {
         if !are_configured(state) {
             return Ok(Vec::new());
         }
-        let (mut client, config) = (self.local_api()?, agreed::of_state(state)?);
-        let (charts, manifests) = (config.charts(), config.manifests());
+        let mut client = self.local_api()?;
+        let config = agreed::of_state(state)?;
+        let charts = config.charts();
+        let manifests = config.manifests();
         let uploads = self.participant.releases.store().clone();
         let objects = spawn_blocking(move || manifest_files::names(&manifests, &uploads)).await;
         let objects = objects.map_err(|error| format!("cannot read the manifests: {error}"))?;
@@ -61,7 +63,7 @@ impl OperatorContext {
     }
 
     /// Probes a pod network that is not Muster's. The error is the reason why this node cannot.
-    pub(super) async fn probe_other_network(
+    pub(crate) async fn probe_other_network(
         &self,
         nodes: &[wire::NodeStatusReply],
     ) -> Result<Vec<Finding>, String> {

@@ -9,25 +9,25 @@ use muster_state::ClusterState;
 use muster_state::command::StartRollout;
 use muster_state::rollout::Disruption;
 use muster_types::kubernetes::CONTAINERD;
-use tonic::Status;
 
-use super::OperatorContext;
-use super::context::CallContext;
-use super::forward::NODE_TIMEOUT;
+use crate::operation_error::OperationError;
+use crate::operations::context::{Caller, Operations};
+use crate::operations::node_calls::NODE_TIMEOUT;
 use crate::rollout::kubernetes_upgrade::{
     check_all_asked, complete_plan, drain_for_runtime, kubernetes_of_plan, outdated_components,
 };
 use crate::rollout::orders::also_leaves;
 
-impl OperatorContext {
+impl Operations {
     /// Refuses a plan that would break the skew policy of Kubernetes. Returns warnings: removed APIs that are in use,
     /// and nodes that could not be checked. Adds the stages and the drains that the plan needs.
-    pub(super) async fn check_kubernetes_upgrade(
+    pub(crate) async fn check_kubernetes_upgrade(
         &self,
-        caller: &CallContext,
-        (state, plan): (&ClusterState, &mut StartRollout),
+        caller: &Caller,
+        state: &ClusterState,
+        plan: &mut StartRollout,
         upgrade: &wire::disruption::Upgrade,
-    ) -> Result<Vec<String>, Status> {
+    ) -> Result<Vec<String>, OperationError> {
         let target = kubernetes_of_plan(state, plan);
         let stored = match &plan.disruption {
             Disruption::Upgrade { release } => self.participant.releases.staged(release).await,
@@ -79,11 +79,12 @@ impl OperatorContext {
     /// Adds the condition that each control-plane node waits for. It may lie outside of Kubernetes.
     async fn add_own_conditions(
         &self,
-        caller: &CallContext,
+        caller: &Caller,
         state: &ClusterState,
         nodes: &mut [wire::KubernetesNode],
     ) {
-        let (mut names, mut asked) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut asked = Vec::new();
         for id in state.control_plane_ids() {
             names.push(state.name_or_id(&id));
             asked.push(self.status_of(caller, id, NODE_TIMEOUT));

@@ -13,7 +13,7 @@ use muster_types::DurationMillis;
 use muster_types::time::whole_millis;
 use serde_json::Value;
 
-use crate::api::operator::rollout_request::DEADLINE;
+use crate::operations::rollouts::request::DEADLINE;
 
 /// A new release needs a longer proof than a restart.
 pub(super) const UPGRADE_SETTLE: Duration = Duration::from_mins(1);

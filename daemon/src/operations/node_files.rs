@@ -2,59 +2,53 @@
 //! standbys, because a silent node cannot be asked.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
-use muster_gossip::LivenessState;
 use muster_messages::node::CheckHealthRequest;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::RecordNodeFile;
 use muster_state::feature_level::NODE_FILES;
 use muster_state::{ClusterState, Command};
 use muster_types::NodeId;
-use tokio::time::{sleep, timeout};
-use tracing::{debug, warn};
+use tokio::time::timeout;
+use tracing::debug;
 
-use super::context::OperatorContext;
-use super::forward::NODE_TIMEOUT;
+use super::node_calls::NODE_TIMEOUT;
 use crate::config::role_settings::NodeFileSummary;
+use crate::operation_error::OperationError;
+use crate::operations::context::Operations;
 use crate::startup::prepare::promotion;
 
-/// Time for which the record may be older than the file.
-const INTERVAL: Duration = Duration::from_secs(10);
-
-impl OperatorContext {
-    /// Keeps the records current while this node leads. Never returns.
-    pub(super) async fn keep_node_files(&self) {
-        loop {
-            self.group.sleep_as_leader(Duration::ZERO).await;
-            self.record_node_files(&self.group.state()).await;
-            sleep(INTERVAL).await;
-        }
-    }
-
-    pub(super) async fn record_node_files(&self, state: &ClusterState) {
+impl Operations {
+    /// Records the files of the control plane and the standbys, as far as they have changed.
+    pub(crate) async fn record_node_files(
+        &self,
+        state: &ClusterState,
+    ) -> Result<(), OperationError> {
         if state.feature_level() < NODE_FILES {
-            return;
+            return Ok(());
         }
         let nodes = state.members().map(|member| member.id);
         let nodes = nodes.filter(|node| state.is_control_plane(node) || state.is_standby(node));
-        join_all(nodes.map(|node| self.record_node_file(state, node))).await;
+        join_all(nodes.map(|node| self.record_node_file(state, node))).await.into_iter().collect()
     }
 
-    async fn record_node_file(&self, state: &ClusterState, node: NodeId) {
-        let Some(file) = self.ask_for_node_file(node).await else { return };
-        if NodeFileSummary::recorded(state, &node).as_ref() == Some(&file) {
-            return;
+    async fn record_node_file(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+    ) -> Result<(), OperationError> {
+        if let Some(file) = self.ask_for_node_file(node).await
+            && NodeFileSummary::recorded(state, &node).as_ref() != Some(&file)
+        {
+            let record = RecordNodeFile { node, summary: file.encode() };
+            self.propose(Command::RecordNodeFile(record)).await?;
         }
-        let record = RecordNodeFile { node, summary: file.encode() };
-        if let Err(status) = self.propose(Command::RecordNodeFile(record)).await {
-            warn!(node = self.name(&node), reason = status.message(), "node.yaml is not recorded");
-        }
+        Ok(())
     }
 
     /// Asks the node, or else reads the record. `None` if neither knows.
-    pub(super) async fn node_file(
+    pub(crate) async fn node_file(
         &self,
         state: &ClusterState,
         node: NodeId,
@@ -76,9 +70,5 @@ impl OperatorContext {
             return None;
         };
         NodeFileSummary::decode(&reply.get_ref().node_file)
-    }
-
-    pub(super) fn is_down(&self, node: &NodeId) -> bool {
-        self.liveness().get(node).is_some_and(|seen| seen.state == LivenessState::Down)
     }
 }

@@ -1,4 +1,4 @@
-//! Converts an operator's request for a rollout to its command.
+//! Converts a request for a rollout to its command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,10 +24,10 @@ use crate::process::clock::cluster_now;
 
 /// Defaults of the options.
 const SETTLE: Duration = Duration::from_secs(10);
-pub(super) const DEADLINE: Duration = Duration::from_mins(5);
+pub(crate) const DEADLINE: Duration = Duration::from_mins(5);
 
 /// Returns the nodes that these texts select, each once. `all` stands for an empty list.
-pub(super) fn select(
+pub(crate) fn select(
     state: &ClusterState,
     texts: &[String],
     all: &str,
@@ -54,7 +54,34 @@ pub(super) fn select(
     Ok(nodes)
 }
 
-pub(super) fn parse_start(
+/// A rollout that is asked for, and has not been checked yet.
+#[derive(Debug)]
+pub(crate) struct RolloutRequest {
+    pub(crate) start: StartRollout,
+    /// The caller's consents and exceptions for an upgrade or a rollback.
+    pub(super) upgrade: Upgrade,
+    pub(super) is_dry_run: bool,
+}
+
+impl RolloutRequest {
+    pub(crate) fn parse(
+        state: &ClusterState,
+        by: AuditActor,
+        request: wire::StartRolloutRequest,
+    ) -> Result<Self, CommandRefusal> {
+        let upgrade = match request.disruption.as_ref().and_then(|it| it.kind.as_ref()) {
+            Some(Kind::Upgrade(upgrade)) => upgrade.clone(),
+            Some(Kind::Rollback(rollback)) => {
+                Upgrade { skips_drain: rollback.skips_drain, ..Upgrade::default() }
+            }
+            _ => Upgrade::default(),
+        };
+        let is_dry_run = request.dry_run;
+        Ok(Self { start: parse_start(state, by, request)?, upgrade, is_dry_run })
+    }
+}
+
+fn parse_start(
     state: &ClusterState,
     by: AuditActor,
     request: wire::StartRolloutRequest,

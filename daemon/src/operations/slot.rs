@@ -6,16 +6,14 @@ use std::time::Duration;
 use muster_state::command::{SlotChange, TakeSlot};
 use muster_state::feature_level::SLOT_HOLDS;
 use muster_state::rollout::{HOLD_TIMEOUT, HoldPhase, SlotClaim, SlotOperation};
-use muster_state::{ClusterState, Command, CommandRefusal};
+use muster_state::{ClusterState, Command};
 use muster_types::NodeId;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
 
-use super::OperatorContext;
-use super::context::{CallContext, not_begun, refusal_status};
+use crate::operation_error::OperationError;
+use crate::operations::context::{Caller, Operations};
 use crate::raft::RaftGroup;
-use crate::raft::grpc_status::unavailable;
 use crate::rollout::holds;
 use crate::rollout::observer::RolloutObserver;
 
@@ -34,7 +32,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The slot of one call. Dropped before [`Self::begin`], it is freed. Dropped later, the call's effect is unknown, and
 /// the slot stays taken until the leader has evidence.
 #[must_use]
-pub(super) struct SlotGuard {
+pub(crate) struct SlotGuard {
     group: RaftGroup,
     /// `None` for a worker, which needs no slot.
     lock: Option<Lock>,
@@ -48,13 +46,13 @@ enum Lock {
 
 impl SlotGuard {
     /// Checks that the call still has the slot. The disruption must follow at once.
-    pub(super) async fn begin(&mut self) -> Result<(), Status> {
+    pub(crate) async fn begin(&mut self) -> Result<(), OperationError> {
         if let Some(Lock::Hold { nonce }) = self.lock {
-            let state = self.group.catch_up().await.map_err(|e| not_begun(unavailable(&e)))?;
+            let state = self.group.catch_up().await.map_err(not_begun)?;
             let mut holds = state.slot_holds().iter();
             if !holds.any(|hold| hold.nonce == nonce && hold.phase == HoldPhase::Acting) {
                 let message = "the call has lost the disruption slot; repeat the command";
-                return Err(not_begun(Status::unavailable(message)));
+                return Err(OperationError::unavailable(message).not_begun());
             }
         }
         self.has_begun = true;
@@ -62,7 +60,7 @@ impl SlotGuard {
     }
 
     /// Ends the call. If it has begun, the unit keeps the slot until it works.
-    pub(super) async fn leave(self, phase: HoldPhase) {
+    pub(crate) async fn leave(self, phase: HoldPhase) {
         if !self.has_begun {
             return self.free().await;
         }
@@ -70,7 +68,7 @@ impl SlotGuard {
     }
 
     /// Ends a call that leaves nothing disrupted.
-    pub(super) async fn free(self) {
+    pub(crate) async fn free(self) {
         self.end(|nonce| SlotChange::Free { nonce }).await;
     }
 
@@ -111,12 +109,12 @@ impl Drop for SlotGuard {
     }
 }
 
-fn refused(refusal: CommandRefusal) -> Status {
-    not_begun(refusal_status(refusal))
+fn not_begun(error: impl Into<OperationError>) -> OperationError {
+    error.into().not_begun()
 }
 
 /// Returns the time until which a call waits for earlier ones.
-pub(super) fn queue_deadline(caller: &CallContext) -> Instant {
+pub(crate) fn queue_deadline(caller: &Caller) -> Instant {
     Instant::now() + caller.time_left().map_or(QUEUE_TIMEOUT, |left| QUEUE_TIMEOUT.min(left / 2))
 }
 
@@ -125,15 +123,17 @@ async fn back_off() {
     sleep(RETRY_INTERVAL.mul_f32(2.0 * rand::random::<f32>())).await;
 }
 
-impl OperatorContext {
+impl Operations {
     /// Takes the slot. Observations that decide about the disruption must follow, not precede it.
-    pub(super) async fn take_slot(
+    pub(crate) async fn take_slot(
         &self,
-        caller: &CallContext,
+        caller: &Caller,
         node: NodeId,
-        (operation, accepts_outage): (SlotOperation, bool),
-    ) -> Result<SlotGuard, Status> {
-        let (nonce, deadline) = (rand::random(), queue_deadline(caller));
+        operation: SlotOperation,
+        accepts_outage: bool,
+    ) -> Result<SlotGuard, OperationError> {
+        let nonce = rand::random();
+        let deadline = queue_deadline(caller);
         let take = TakeSlot { nonce, node, operation, accepts_outage, by: caller.actor };
         let mut guard = SlotGuard { group: self.group.clone(), lock: None, has_begun: false };
         loop {
@@ -146,7 +146,7 @@ impl OperatorContext {
                 if guard.lock.is_some() {
                     return Ok(guard);
                 }
-                not_begun(Status::unavailable(
+                not_begun(OperationError::unavailable(
                     "another call disrupts a control-plane node, and only one may be away at a time; see \
                      `musterctl audit`",
                 ))
@@ -154,9 +154,9 @@ impl OperatorContext {
                 guard.lock = Some(Lock::Hold { nonce });
                 let command = Command::ChangeSlot(SlotChange::Take(take.clone()));
                 let outcome = self.group.propose(command).await;
-                match outcome.map_err(|error| not_begun(unavailable(&error)))?.into_result() {
+                match outcome.map_err(not_begun)?.into_result() {
                     Ok(_) => return Ok(guard),
-                    Err(refusal) => refused(refusal),
+                    Err(refusal) => not_begun(refusal),
                 }
             };
             guard.lock = None;
@@ -168,11 +168,11 @@ impl OperatorContext {
     }
 
     /// Waits for the calls before this one, but for no rollout. Returns a state that allows the claim.
-    pub(super) async fn wait_for_slot(
+    pub(crate) async fn wait_for_slot(
         &self,
         claim: SlotClaim<'_>,
         deadline: Instant,
-    ) -> Result<Arc<ClusterState>, Status> {
+    ) -> Result<Arc<ClusterState>, OperationError> {
         let soon = deadline.min(Instant::now() + RETURN_TIMEOUT);
         loop {
             let state = self.without_returned_holds(claim.node()).await?;
@@ -180,7 +180,7 @@ impl OperatorContext {
             let others = state.slot_holds().iter().filter(|hold| Some(hold.node) != claim.node());
             let limit = others.map(|it| if it.phase == HoldPhase::Away { soon } else { deadline });
             if limit.max().is_none_or(|limit| Instant::now() >= limit) {
-                return Err(refused(refusal));
+                return Err(not_begun(refusal));
             }
             back_off().await;
         }
@@ -188,10 +188,10 @@ impl OperatorContext {
 
     /// Frees the slot of the units that work again, which the leader may not have seen yet. Leaves out those of the
     /// node `except`. Returns the current state.
-    pub(super) async fn without_returned_holds(
+    pub(crate) async fn without_returned_holds(
         &self,
         except: Option<NodeId>,
-    ) -> Result<Arc<ClusterState>, Status> {
+    ) -> Result<Arc<ClusterState>, OperationError> {
         let state = self.before_change().await?;
         let mut others = state.slot_holds().to_vec();
         others.retain(|hold| Some(hold.node) != except && !hold.is_pending());
@@ -208,7 +208,7 @@ impl OperatorContext {
         &self,
         state: &ClusterState,
         take: &TakeSlot,
-    ) -> Result<Option<OwnedSemaphorePermit>, Status> {
+    ) -> Result<Option<OwnedSemaphorePermit>, OperationError> {
         let Some(flag) = self.participant.call_flag.raise() else { return Ok(None) };
         let observer = RolloutObserver::new(&self.group, &self.participant);
         if Box::pin(observer.sees_call_flag(state)).await {
@@ -216,7 +216,7 @@ impl OperatorContext {
         }
         // A rollout that starts after this state sees the flag.
         let state = self.before_change().await?;
-        state.check_slot_at(&take.node, self.group.deadline_time()).map_err(refused)?;
+        state.check_slot_at(&take.node, self.group.deadline_time()).map_err(not_begun)?;
         Ok((state.feature_level() < SLOT_HOLDS).then_some(flag))
     }
 }

@@ -16,7 +16,8 @@ use muster_types::time::whole_millis;
 use muster_types::{DurationMillis, LogIndex, OBJECT_FILE, UnixMillis};
 
 use super::request::UPGRADE_SETTLE;
-use crate::api::operator::config::config_status_of;
+use crate::operation_error::ErrorKind;
+use crate::operations::node_status::config_status_of;
 
 /// Time for which every node must be reachable with new settings before they are confirmed.
 const TRIAL_SETTLE: Duration = Duration::from_secs(10);
@@ -41,6 +42,23 @@ pub(super) enum Step {
     Control(LogIndex, RolloutAction),
     /// Nothing, for this reason.
     Wait(String),
+}
+
+impl Step {
+    /// Returns true for a step that the cluster may refuse, as it would refuse an operator.
+    pub(super) fn is_operation(&self) -> bool {
+        matches!(self, Self::Fetch | Self::Apply { .. } | Self::Start(_))
+    }
+
+    /// Returns true if another attempt would end with the same error.
+    pub(super) fn is_refused_by(&self, kind: ErrorKind) -> bool {
+        match kind {
+            ErrorKind::Invalid | ErrorKind::Refused => true,
+            // The catalogue has another release of this version. Any other conflict is with a change that ends.
+            ErrorKind::Conflict => *self == Self::Fetch,
+            _ => false,
+        }
+    }
 }
 
 fn record(change: ObjectChange) -> Step {
@@ -113,7 +131,8 @@ pub(super) fn after_refusal(
 impl<'a> Situation<'a> {
     /// Returns `None` if there is nothing to do. `request`: that of the object, if it is readable and valid.
     pub(super) fn next_step(self, request: Option<&ObjectRequest>) -> Option<Step> {
-        let (state, last) = (self.state, self.state.object_change());
+        let state = self.state;
+        let last = self.state.object_change();
         if state.has_foreign_object() {
             // The state keeps only the last restore.
             if last.is_none_or(|last| last.history != EtcdHistory::FOREIGN) {
@@ -375,8 +394,8 @@ impl<'a> Situation<'a> {
         else {
             return record(change.failed("an operator has removed the release"));
         };
-        let (version, architecture) =
-            (release.version.to_string(), release.architecture.to_string());
+        let version = release.version.to_string();
+        let architecture = release.architecture.to_string();
         // A silent node belongs to the first plan, so that it converges later.
         let fits = |node: &&NodeStatusReply| {
             node.architecture == architecture || node.architecture.is_empty() && change.round == 0
@@ -452,7 +471,8 @@ impl<'a> Situation<'a> {
 
     /// Does for the change's rollout what its operator would do.
     fn attend(self, change: &ObjectChange, rollout: &Rollout) -> Step {
-        let (id, name) = (rollout.id, |node| self.state.name_or_id(node));
+        let id = rollout.id;
+        let name = |node| self.state.name_or_id(node);
         let failure = rollout.nodes.iter().find_map(|node| match &node.progress {
             NodeProgress::Failed { reason } => {
                 Some(format!("{} has failed in rollout {id}: {reason}", name(&node.node)))

@@ -1,0 +1,210 @@
+//! Removes a node. [`decide_removal`] decides, here before the first change and at Raft's leader before the last ones.
+
+use super::slot::SlotGuard;
+use crate::operation_error::{ErrorKind, OperationError};
+use crate::operations::context::{Caller, Operations};
+use crate::process::clock;
+use crate::rollout::controller::MemberOperations;
+use muster_gossip::LivenessView;
+use muster_messages::operator as wire;
+use muster_state::command::RemoveMember;
+use muster_state::rollout::{HoldPhase, SlotOperation};
+use muster_state::{
+    AuditAction, AuditActor, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep,
+    decide_removal,
+};
+use muster_types::etcd::EtcdMemberId;
+use muster_types::{NodeId, NodeName};
+use muster_units::units::etcd::client::CallErrorKind;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
+/// members must also have been connected for 5 s (etcd's `HealthInterval`).
+const ETCD_REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
+
+const ETCD_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Time limit for one request to etcd: an operator waits 10 s for the whole removal.
+const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time limit to learn whether a failed removal must begin again. Without a leader, its own error is the better one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl MemberOperations for Operations {
+    fn liveness(&self) -> LivenessView {
+        self.liveness()
+    }
+
+    async fn remove(
+        &self,
+        state: &ClusterState,
+        remove: RemoveMember,
+    ) -> Result<NodeName, OperationError> {
+        let evidence = self.removal_evidence(state, &remove.node).await?;
+        let plan = decide_removal(state, &evidence, &remove)?;
+        self.perform_removal(state, &remove, plan).await
+    }
+}
+
+impl Operations {
+    pub(crate) async fn remove_node(
+        &self,
+        caller: &Caller,
+        request: wire::RemoveNodeRequest,
+    ) -> Result<wire::RemoveNodeReply, OperationError> {
+        let state = self.before_change().await?;
+        let node = state.find_for_removal(&request.node)?;
+        let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
+        let loss = &request.confirmed_loss;
+        let mut slot =
+            Box::pin(self.take_slot(caller, node, SlotOperation::Remove, request.force)).await?;
+        let state = self.before_change().await?;
+        let mut result = self.remove_for(caller, &state, &remove, loss, &mut slot).await;
+        let is_open = |error: &OperationError| error.kind == ErrorKind::Unavailable;
+        // The leader refuses the commit if the node has got another member of etcd meanwhile.
+        if result.as_ref().is_err_and(is_open)
+            && let Ok(now) = self.group.catch_up_within(CATCH_UP_TIMEOUT).await
+            && now.etcd().node(&node).is_some_and(|plan| plan.since_index > state.index())
+        {
+            result = self.remove_for(caller, &now, &remove, loss, &mut slot).await;
+        }
+        // Otherwise the commit may still follow.
+        if !result.as_ref().is_err_and(is_open) {
+            slot.leave(HoldPhase::Away).await;
+        }
+        result
+    }
+
+    /// Decides and performs an operator's removal once.
+    async fn remove_for(
+        &self,
+        caller: &Caller,
+        state: &ClusterState,
+        remove: &RemoveMember,
+        confirmed_loss: &str,
+        slot: &mut SlotGuard,
+    ) -> Result<wire::RemoveNodeReply, OperationError> {
+        let evidence = self.removal_evidence(state, &remove.node).await?;
+        let plan = decide_removal(state, &evidence, remove)?;
+        check_loss(&plan, confirmed_loss)?;
+        let changes_etcd =
+            plan.steps.iter().any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. }));
+        let subject = format!("node {}", plan.name);
+        let removal = Box::pin(async {
+            slot.begin().await?;
+            self.perform_removal(state, remove, plan).await
+        });
+        // Only the last step has an audit entry of its own, and the call may end before it.
+        let name = if changes_etcd {
+            let action = self.record_audit(caller, AuditAction::RemoveNode, &subject).await?;
+            action.finish_if_failed(removal.await).await?
+        } else {
+            removal.await?
+        };
+        Ok(wire::RemoveNodeReply { name: name.to_string(), id: remove.node.to_string() })
+    }
+
+    async fn perform_removal(
+        &self,
+        state: &ClusterState,
+        remove: &RemoveMember,
+        plan: RemovalPlan,
+    ) -> Result<NodeName, OperationError> {
+        for step in plan.steps {
+            // The evidence, and each step, can take seconds. The leader does not notice a forced abort.
+            if remove.by == AuditActor::Cluster {
+                self.current().await?.check_reset_runs(&remove.node)?;
+            }
+            match step {
+                RemovalStep::RemoveEtcdMember { member_id } => {
+                    self.remove_etcd_member(state, remove.node, member_id, remove.force).await?;
+                }
+                // Raft's leader performs these when it gets the command.
+                RemovalStep::HandOverLeadership | RemovalStep::RemoveRaftVoter => {}
+                RemovalStep::Commit => {
+                    let decided_index = Some(state.index());
+                    self.propose(Command::Remove(RemoveMember { decided_index, ..remove.clone() }))
+                        .await?;
+                }
+            }
+        }
+        Ok(plan.name)
+    }
+
+    /// Collects the evidence for the removal of a node: the nodes that acknowledge Raft's leader and, if it
+    /// runs etcd, the members of etcd that answer.
+    pub(crate) async fn removal_evidence(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+    ) -> Result<QuorumEvidence, OperationError> {
+        let evidence = if state.etcd().node(node).is_some() {
+            Box::pin(crate::config::voters::observe(&self.group)).await
+        } else {
+            self.group.quorum_evidence().await
+        };
+        Ok(evidence?)
+    }
+
+    /// Removes the node's member from etcd. Succeeds if the node becomes silent meanwhile: then the
+    /// etcd plan removes it later.
+    pub(crate) async fn remove_etcd_member(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+        member_id: EtcdMemberId,
+        force: bool,
+    ) -> Result<(), OperationError> {
+        let client =
+            self.with_etcd(|clients| clients.client(state, &self.group.me(), clock::now()))?;
+        let deadline = Instant::now() + ETCD_REMOVAL_TIMEOUT;
+        loop {
+            let problem = match timeout(ETCD_TIMEOUT, client.remove(member_id)).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(error)) if error.kind == CallErrorKind::MemberNotFound => return Ok(()),
+                Ok(Err(error)) if error.is_transient() => Problem::Transient(error.to_string()),
+                Ok(Err(error)) => Problem::Final(error.to_string()),
+                Err(_) => Problem::Transient("etcd does not answer".to_owned()),
+            };
+            if force || self.is_silent(&node).await {
+                return Ok(());
+            }
+            match problem {
+                Problem::Transient(_) if Instant::now() < deadline => sleep(ETCD_RETRY_DELAY).await,
+                Problem::Transient(why) | Problem::Final(why) => {
+                    let name = self.name(&node);
+                    return Err(OperationError::refused(format!(
+                        "cannot remove the etcd member of {name}: {why}; try again when `musterctl \
+                         etcd status` shows that all members answer"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Returns whether the node does not acknowledge Raft's leader. False if that is unknown.
+    async fn is_silent(&self, node: &NodeId) -> bool {
+        let evidence = self.group.quorum_evidence().await;
+        evidence.is_ok_and(|evidence| !evidence.answers(node))
+    }
+}
+
+/// Refuses a plan with another loss than the confirmed one. Without a confirmed one, it accepts any.
+fn check_loss(plan: &RemovalPlan, confirmed: &str) -> Result<(), OperationError> {
+    match plan.loss.as_deref() {
+        Some(loss) if !confirmed.is_empty() && loss != confirmed => {
+            Err(OperationError::refused(format!(
+                "the removal of {} now has another cost: {loss}; repeat the command to confirm that",
+                plan.name
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Error of one attempt to remove an etcd member.
+enum Problem {
+    Transient(String),
+    Final(String),
+}
