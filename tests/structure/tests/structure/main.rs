@@ -2,6 +2,7 @@
 //! references that resolve, and a contract that stays compatible.
 
 mod contract;
+mod controllers;
 mod cycles;
 mod fuzzing;
 mod layers;
