@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use muster_http::{Method, StatusCode};
 use muster_kubernetes_objects::{Event, List, Pod, Status};
+use muster_poll::Poller;
 use muster_types::error::chain;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::objects;
 use crate::cli::kubeconfig::KubernetesApi;
@@ -126,15 +127,15 @@ impl<'a> TestNamespace<'a> {
         look: impl AsyncFn() -> Result<T, String>,
         is_over: impl Fn(&T) -> bool,
     ) -> Result<T, String> {
-        let (deadline, mut progress) = (Instant::now() + self.patience, ProgressDisplay::new());
+        let poller = Poller::new(INTERVAL, self.patience);
+        let mut progress = ProgressDisplay::new();
         progress.update("verify", what);
         loop {
             let seen = look().await;
-            if seen.as_ref().is_ok_and(&is_over) || Instant::now() > deadline {
+            if seen.as_ref().is_ok_and(&is_over) || !poller.next_attempt().await {
                 progress.finish();
                 return seen;
             }
-            sleep(INTERVAL).await;
         }
     }
 }
