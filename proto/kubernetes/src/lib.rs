@@ -166,7 +166,21 @@ objects! {
     /// The `.dockerconfigjson` of a Secret.
     DockerConfig { auths: BTreeMap<String, DockerLogin> }
     DockerLogin { auth: String, username: Option<String>, password: Option<String> }
+    ExecCredential { status: CredentialStatus }
+    CredentialStatus { expiration_timestamp: Option<String> }
     StorageClass { metadata: Metadata, provisioner: String, reclaim_policy: String }
+}
+
+// The object of GitOps. init/kubernetes/src/api/muster_config.yaml defines it.
+objects! {
+    MusterConfig { metadata: Metadata, spec: MusterConfigSpec, status: MusterConfigStatus }
+    MusterConfigSpec { settings: Value, release: Option<ReleaseSpec>, rollout: RolloutSpec }
+    ReleaseSpec { image: String, image_pull_secret: Option<String>, #[serde(rename = "plainHTTP")] plain_http: bool }
+    RolloutSpec {
+        windows: Vec<String>, settle: Option<String>, deadline: Option<String>, canary_time: Option<String>,
+        max_unavailable: Option<i64>, allow_outage: bool,
+    }
+    MusterConfigStatus { release: Option<String>, conditions: Vec<Condition> }
 }
 
 impl Metadata {

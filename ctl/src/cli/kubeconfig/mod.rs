@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use data_encoding::{BASE64, HEXLOWER};
+use muster_kubernetes_objects::ExecCredential;
 use muster_messages::operator::kubeconfig_request::Role;
 use muster_messages::operator::{KubeconfigReply, KubeconfigRequest};
 use muster_pki::leaf::KeyPair;
 use muster_types::UnixMillis;
 use muster_types::time::whole_millis;
 use ring::digest::{SHA256, digest};
-use serde::Serialize;
+use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -272,8 +273,9 @@ impl Kubeconfig {
         });
         // Times of one form compare as text.
         let needed = rfc3339(UnixMillis::from(now()).saturating_add(self.ttl / 10).as_millis());
-        if let Some(kept) =
-            kept.filter(|kept| kept["status"]["expirationTimestamp"].as_str() > needed.as_deref())
+        if let Some(kept) = kept
+            && ExecCredential::deserialize(&kept)
+                .is_ok_and(|it| it.status.expiration_timestamp > needed)
         {
             return Ok(kept);
         }

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
+use muster_kubernetes_objects::MusterConfig;
 use muster_types::UnixMillis;
-use serde_json::Value;
 
 /// Kubernetes rounds times to seconds, and the API server's clock is not the founding leader's.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
@@ -15,15 +15,15 @@ const BEFORE_A_RECORD: [&str; 2] = ["Invalid", "Pending"];
 
 /// For a cluster that has no record of any object. `data_created_at`: when Kubernetes first used etcd's data.
 pub(super) fn is_foreign(
-    object: &Value,
+    object: &MusterConfig,
     data_created_at: Option<UnixMillis>,
     founded_at: UnixMillis,
 ) -> bool {
     let is_older_than_cluster = data_created_at
         .is_some_and(|created| founded_at.saturating_duration_since(created) > CLOCK_TOLERANCE);
     // This needs no clock.
-    let reason = object["status"]["conditions"][0]["reason"].as_str();
-    let was_followed = reason.is_some_and(|reason| !BEFORE_A_RECORD.contains(&reason));
+    let reason = object.status.conditions.first().map_or("", |condition| &condition.reason);
+    let was_followed = !reason.is_empty() && !BEFORE_A_RECORD.contains(&reason);
     is_older_than_cluster || was_followed
 }
 
@@ -38,6 +38,7 @@ mod tests {
         let seconds = |count: i64| UnixMillis::from_millis(count * 1000);
         let check = |reason: Option<&str>, created| {
             let object = json!({"status": {"conditions": [{"reason": reason}]}});
+            let object = serde_json::from_value(object).unwrap();
             is_foreign(&object, Some(seconds(created)), seconds(1000))
         };
         assert!(!check(None, 1003) && !check(None, 999) && !check(Some("Invalid"), 1003));

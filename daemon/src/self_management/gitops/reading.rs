@@ -2,15 +2,15 @@
 
 use muster_config::secret_references;
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, muster_config as object};
+use muster_kubernetes_objects::MusterConfig;
 use muster_state::ClusterState;
 use muster_state::gitops::ObjectRequest;
-use serde_json::Value;
 
 use super::{origin, request, step};
 
 /// The object, as one round has read it.
 pub(super) struct Reading {
-    pub(super) object: Value,
+    pub(super) object: MusterConfig,
     /// What it asks for, or why it is invalid.
     pub(super) request: Result<ObjectRequest, String>,
     /// It has come with the data of another cluster, and the state does not say so yet.
@@ -38,11 +38,11 @@ impl ObjectReader {
         self.is_defined = found.is_some();
         let Some(found) = found else { return Ok(None) };
         let mut secrets = request::Secrets::new();
-        for reference in secret_references(&found["spec"]["settings"]) {
+        for reference in secret_references(&found.spec.settings) {
             let value = object::secret(client, &reference.0, &reference.1).await?;
             secrets.insert(reference, value);
         }
-        let request = request::parse(&found["spec"], &secrets).and_then(|request| {
+        let request = request::parse(&found.spec, &secrets).and_then(|request| {
             if step::is_new(state, &request) {
                 request::check(state, &request)?;
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_config::{ClusterConfig, SecretKey, object_file, with_object_file};
+use muster_kubernetes_objects::{MusterConfigSpec, ReleaseSpec, RolloutSpec};
 use muster_registry::parse_reference;
 use muster_state::ClusterState;
 use muster_state::gitops::{ObjectRelease, ObjectRequest, ObjectRollout};
@@ -11,7 +12,6 @@ use muster_state::limits::MAX_ROLLOUT_TIME;
 use muster_state::rollout::MaintenanceWindow;
 use muster_types::DurationMillis;
 use muster_types::time::whole_millis;
-use serde_json::Value;
 
 use crate::operations::rollouts::request::DEADLINE;
 
@@ -22,19 +22,16 @@ pub(super) const UPGRADE_SETTLE: Duration = Duration::from_mins(1);
 pub(super) type Secrets = BTreeMap<SecretKey, Result<String, String>>;
 
 /// The API server has checked the types. The error names the field.
-pub(super) fn parse(spec: &Value, secrets: &Secrets) -> Result<ObjectRequest, String> {
+pub(super) fn parse(spec: &MusterConfigSpec, secrets: &Secrets) -> Result<ObjectRequest, String> {
     let settings =
-        Some(&spec["settings"]).filter(|it| it.as_object().is_some_and(|map| !map.is_empty()));
+        Some(&spec.settings).filter(|it| it.as_object().is_some_and(|map| !map.is_empty()));
     let secret = |key: &SecretKey| {
         secrets.get(key).cloned().unwrap_or_else(|| Err("it was not read".to_owned()))
     };
     Ok(ObjectRequest {
         file: settings.map(|settings| object_file(settings, secret)).transpose()?,
-        release: spec["release"]["image"]
-            .as_str()
-            .map(|image| release(image, &spec["release"]))
-            .transpose()?,
-        rollout: rollout(&spec["rollout"])?,
+        release: spec.release.as_ref().map(release).transpose()?,
+        rollout: rollout(&spec.rollout)?,
     })
 }
 
@@ -45,22 +42,22 @@ pub(super) fn check(state: &ClusterState, request: &ObjectRequest) -> Result<(),
     parsed.map(drop).map_err(|error| error.in_object())
 }
 
-fn release(image: &str, release: &Value) -> Result<ObjectRelease, String> {
-    if !parse_reference(image).is_ok_and(|reference| reference.digest().is_some()) {
+fn release(release: &ReleaseSpec) -> Result<ObjectRelease, String> {
+    if !parse_reference(&release.image).is_ok_and(|reference| reference.digest().is_some()) {
         return Err("spec.release.image: must name a registry and a digest, such as \
                     registry.example.com/muster:0.2.0@sha256:DIGEST; `musterctl release push` prints the digest"
             .to_owned());
     }
     Ok(ObjectRelease {
-        image: image.to_owned(),
-        pull_secret: release["imagePullSecret"].as_str().map(str::to_owned),
-        plain_http: release["plainHTTP"] == true,
+        image: release.image.clone(),
+        pull_secret: release.image_pull_secret.clone(),
+        plain_http: release.plain_http,
     })
 }
 
-fn rollout(rollout: &Value) -> Result<ObjectRollout, String> {
-    let time = |field: &str| {
-        let Some(text) = rollout[field].as_str() else { return Ok(None) };
+fn rollout(rollout: &RolloutSpec) -> Result<ObjectRollout, String> {
+    let time = |field: &str, text: Option<&str>| {
+        let Some(text) = text else { return Ok(None) };
         let time =
             text.parse::<jiff::SignedDuration>().ok().and_then(|it| Duration::try_from(it).ok());
         let time = time.filter(|time| (Duration::from_millis(1)..=MAX_ROLLOUT_TIME).contains(time));
@@ -69,21 +66,18 @@ fn rollout(rollout: &Value) -> Result<ObjectRollout, String> {
         ))?;
         Ok::<_, String>(Some(DurationMillis::from_millis(whole_millis(time))))
     };
-    let windows = rollout["windows"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let window = |(at, text): (usize, &str)| match text.parse::<MaintenanceWindow>() {
-        Ok(_) => Ok(text.to_owned()),
-        Err(error) => Err(format!("spec.rollout.windows[{at}]: {error}")),
-    };
+    for (at, window) in rollout.windows.iter().enumerate() {
+        window
+            .parse::<MaintenanceWindow>()
+            .map_err(|error| format!("spec.rollout.windows[{at}]: {error}"))?;
+    }
     let options = ObjectRollout {
-        windows: windows.enumerate().map(window).collect::<Result<_, _>>()?,
-        settle: time("settle")?,
-        deadline: time("deadline")?,
-        canary_time: time("canaryTime")?,
-        max_unavailable: rollout["maxUnavailable"]
-            .as_u64()
-            .and_then(|it| it.try_into().ok())
-            .unwrap_or(1),
-        allow_outage: rollout["allowOutage"] == true,
+        windows: rollout.windows.clone(),
+        settle: time("settle", rollout.settle.as_deref())?,
+        deadline: time("deadline", rollout.deadline.as_deref())?,
+        canary_time: time("canaryTime", rollout.canary_time.as_deref())?,
+        max_unavailable: rollout.max_unavailable.and_then(|it| it.try_into().ok()).unwrap_or(1),
+        allow_outage: rollout.allow_outage,
     };
     let settle = options.settle.map_or(UPGRADE_SETTLE, DurationMillis::as_duration);
     if options.deadline.map_or(DEADLINE, DurationMillis::as_duration) <= settle {

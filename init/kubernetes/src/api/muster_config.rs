@@ -1,14 +1,13 @@
 //! The MusterConfig object: its definition, its status, and the Secrets to which it refers.
 
 use data_encoding::BASE64;
-use muster_kubernetes_objects::{AnyObject, DockerConfig, Secret};
+use muster_kubernetes_objects::{AnyObject, DockerConfig, MusterConfig, Secret};
 use muster_types::UnixMillis;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::watch::WatchedResource;
 use super::{ApiError, KubernetesApiClient, WriteVerb, parse};
-use crate::json::{items, text};
 
 const DEFINITION: &str = include_str!("muster_config.yaml");
 const DEFINITION_PATH: &str =
@@ -37,7 +36,7 @@ pub async fn define(client: &mut KubernetesApiClient) -> Result<(), ApiError> {
 }
 
 /// Reads the object from etcd; `None` if there is none.
-pub async fn read(client: &mut KubernetesApiClient) -> Result<Option<Value>, ApiError> {
+pub async fn read(client: &mut KubernetesApiClient) -> Result<Option<MusterConfig>, ApiError> {
     client.find(PATH).await
 }
 
@@ -113,33 +112,29 @@ impl ObjectStatus {
     pub async fn write(
         &self,
         client: &mut KubernetesApiClient,
-        object: &Value,
+        object: &MusterConfig,
         now: UnixMillis,
     ) -> Result<(), ApiError> {
-        let (generation, old) = (&object["metadata"]["generation"], &object["status"]);
+        let generation = object.metadata.generation;
         let conditions =
             [Condition::Ready, Condition::Reconciling, Condition::Stalled].map(|condition| {
-                let (kind, status) = (
-                    format!("{condition:?}"),
-                    if condition == self.condition { "True" } else { "False" },
-                );
-                let same = items(&old["conditions"])
-                    .find(|old| old["type"] == kind && old["status"] == status);
-                let since = same.map_or_else(
-                    || now.to_rfc3339(),
-                    |old| text(&old["lastTransitionTime"]).to_owned(),
-                );
+                let kind = format!("{condition:?}");
+                let status = if condition == self.condition { "True" } else { "False" };
+                let mut old = object.status.conditions.iter();
+                let same = old.find(|old| old.r#type == kind && old.status == status);
+                let since =
+                    same.map_or_else(|| now.to_rfc3339(), |old| old.last_transition_time.clone());
                 json!({
                     "type": kind, "status": status, "reason": self.reason, "message": self.message,
                     "observedGeneration": generation, "lastTransitionTime": since,
                 })
             });
         let status = json!({"observedGeneration": generation, "release": self.release, "conditions": conditions});
-        if ["release", "conditions"].iter().all(|field| old[field] == status[field]) {
+        if parse(&status).as_ref() == Some(&object.status) {
             return Ok(());
         }
         // The object may have been replaced by one that has the same generation.
-        let patch = json!({"metadata": {"resourceVersion": object["metadata"]["resourceVersion"]}, "status": status});
+        let patch = json!({"metadata": {"resourceVersion": object.metadata.resource_version}, "status": status});
         client.change(WriteVerb::Merge, &format!("{PATH}/status"), &patch).await
     }
 }
