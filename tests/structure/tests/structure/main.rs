@@ -10,3 +10,4 @@ mod licences;
 mod logs;
 mod references;
 mod type_names;
+mod typed_objects;
