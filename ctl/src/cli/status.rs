@@ -400,6 +400,7 @@ impl StatusView {
             os_logs: None,
             version,
             units: Vec::new(),
+            controllers: Vec::new(),
             clock_ms: None,
             clock_offset_ms: None,
             leaves: Vec::new(),
