@@ -196,7 +196,7 @@ fn force_leader(lab: &Lab, cluster: &LabCluster, voters: &[String], name: &str) 
 /// at once.
 #[test]
 fn a_standby_waits_for_a_new_grace_period_when_a_former_leader_leads_again() {
-    const GRACE_PERIOD: Duration = Duration::from_secs(20);
+    const GRACE_PERIOD: Duration = Duration::from_secs(30);
     scenario("healing-terms", |lab| {
         // With five voters, the lead can move without the leader and the silent node.
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(5).workers(1))?;

@@ -20,7 +20,7 @@ use super::machine::shell;
 const REASON: &str = "get musterconfig cluster -o jsonpath={.status.conditions[0].reason}";
 
 const STANDBY: &str = "worker-1";
-const GRACE_PERIOD: Duration = Duration::from_secs(20);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const SECRET: &str = "hunter2-of-the-object";
 
 fn plan(lab: &Lab) -> Result<LabCluster> {
