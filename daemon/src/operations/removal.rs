@@ -7,6 +7,7 @@ use crate::process::clock;
 use crate::rollout::controller::MemberOperations;
 use muster_gossip::LivenessView;
 use muster_messages::operator as wire;
+use muster_poll::Poller;
 use muster_state::command::RemoveMember;
 use muster_state::rollout::{HoldPhase, SlotOperation};
 use muster_state::{
@@ -17,7 +18,7 @@ use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 use muster_units::units::etcd::client::CallErrorKind;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 /// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
 /// members must also have been connected for 5 s (etcd's `HealthInterval`).
@@ -158,7 +159,7 @@ impl Operations {
     ) -> Result<(), OperationError> {
         let client =
             self.with_etcd(|clients| clients.client(state, &self.group.me(), clock::now()))?;
-        let deadline = Instant::now() + ETCD_REMOVAL_TIMEOUT;
+        let poller = Poller::new(ETCD_RETRY_DELAY, ETCD_REMOVAL_TIMEOUT);
         loop {
             let problem = match timeout(ETCD_TIMEOUT, client.remove(member_id)).await {
                 Ok(Ok(_)) => return Ok(()),
@@ -171,7 +172,7 @@ impl Operations {
                 return Ok(());
             }
             match problem {
-                Problem::Transient(_) if Instant::now() < deadline => sleep(ETCD_RETRY_DELAY).await,
+                Problem::Transient(_) if poller.next_attempt().await => {}
                 Problem::Transient(why) | Problem::Final(why) => {
                     let name = self.name(&node);
                     return Err(OperationError::refused(format!(

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use muster_boot::{BootSlot, SlotDirectory};
 use muster_config::ReleaseTrust;
 use muster_os::image::{DESCRIPTION, OsImage};
+use muster_poll::Poller;
 use muster_release::{Digest, SignedManifest, TrustedKeys, TrustedKeysError};
 use muster_types::error::chain;
 use muster_units::releases::{ReleaseError, ReleaseStore, StoredRelease};
@@ -109,14 +110,13 @@ impl NodeReleases {
 
     /// Returns a release once it is complete and the trusted keys are known, or as it is after a minute.
     pub async fn staged(&self, release: &Digest) -> Option<Arc<StoredRelease>> {
-        let begun = Instant::now();
+        let poller = Poller::new(POLL_INTERVAL, STAGING_TIMEOUT);
         loop {
             let stored = self.store.get(release);
             let is_complete = stored.as_ref().is_some_and(|stored| stored.is_complete());
-            if is_complete && self.trusted().is_some() || begun.elapsed() > STAGING_TIMEOUT {
+            if is_complete && self.trusted().is_some() || !poller.next_attempt().await {
                 return stored;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

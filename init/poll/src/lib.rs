@@ -25,15 +25,10 @@ impl Poller {
         Self { interval, deadline }
     }
 
-    /// Returns true if the deadline has passed.
-    pub fn is_expired(self) -> bool {
-        Instant::now() >= self.deadline
-    }
-
     /// Waits for the time of the next attempt. Returns false at once if the deadline has passed.
     #[must_use = "false means that the time is over"]
     pub async fn next_attempt(self) -> bool {
-        if self.is_expired() {
+        if Instant::now() >= self.deadline {
             return false;
         }
         sleep(self.interval).await;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
+use muster_poll::Poller;
 use muster_types::NodeId;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::OperatorContext;
@@ -45,14 +46,13 @@ impl OperatorContext {
         stopping: &[String],
         next: &str,
     ) -> Result<(), Status> {
-        let deadline = Instant::now() + MAJORITY_TIMEOUT;
+        let poller = Poller::new(CHECK_INTERVAL, MAJORITY_TIMEOUT);
         while let Some(loss) = self.etcd_loss(node, stopping).await? {
-            if Instant::now() >= deadline {
+            if !poller.next_attempt().await {
                 return Err(Status::failed_precondition(format!(
                     "{loss}; see `musterctl etcd status`, {next}"
                 )));
             }
-            sleep(CHECK_INTERVAL).await;
         }
         Ok(())
     }

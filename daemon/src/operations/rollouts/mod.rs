@@ -12,6 +12,7 @@ use crate::rollout::observer::{RolloutObserver, relevant};
 use crate::rollout::user_check;
 use muster_messages::operator as wire;
 use muster_os::paths::is_muster_os;
+use muster_poll::Poller;
 use muster_state::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout};
 use muster_state::feature_level::IMAGE_UPGRADES;
 use muster_state::rollout::{
@@ -22,7 +23,6 @@ use muster_types::{LogIndex, NodeId, UnixMillis};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// Time for which the start of a rollout waits for nodes that still check its plan.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -165,7 +165,7 @@ impl Operations {
         let planned: BTreeSet<_> = plan.nodes.iter().map(|planned| planned.node).collect();
         let failed: Vec<_> = failed.filter(|node| planned.contains(&node.node)).collect();
         nodes.extend(failed.iter().map(|node| node.node));
-        let begun = Instant::now();
+        let poller = Poller::new(POLL_INTERVAL, PLAN_TIMEOUT);
         loop {
             let mut observed = self.observe(state, Some(plan), nodes.clone()).await?;
             for silent in failed.iter().filter(|node| !observed.nodes.contains_key(&node.node)) {
@@ -183,10 +183,9 @@ impl Operations {
                     state.name_or_id(node)
                 )));
             }
-            if observed.unprepared.is_empty() || begun.elapsed() > PLAN_TIMEOUT {
+            if observed.unprepared.is_empty() || !poller.next_attempt().await {
                 return Ok(observed);
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 
