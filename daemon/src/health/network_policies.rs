@@ -4,25 +4,12 @@ use std::collections::BTreeSet;
 
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
-use muster_state::feature_level::POD_CONFINEMENT;
 use muster_types::kubernetes::KUBELET;
 use muster_types::text::{sanitize, short_list};
-use muster_units::units::ProgramVersion;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use super::warnings::MAX_FINDINGS;
-
-/// The first version whose workers get the pods from the control plane. An older one lists them in the API.
-const FIRST_WITH_POD_STREAM: ProgramVersion = ProgramVersion { major: 0, minor: 2, patch: 0 };
-
-/// Returns the names of the workers that cannot enforce policies in a cluster that confines pods.
-pub(crate) fn older_workers(state: &ClusterState) -> Vec<String> {
-    let older = state.members().filter(|member| {
-        !member.is_control_plane() && member.version.parse() < Some(FIRST_WITH_POD_STREAM)
-    });
-    older.map(|member| member.name.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
-}
 
 /// Returns the names of the nodes whose API server still admits pods without the default of Pod Security.
 pub(crate) fn without_pod_security<'a>(
@@ -45,13 +32,10 @@ pub(super) fn pod_security(inputs: &HealthInputs) -> RuleOutcome {
 }
 
 pub(super) fn unenforced(inputs: &HealthInputs) -> RuleOutcome {
-    let is_confined = inputs.state.feature_level() >= POD_CONFINEMENT;
-    let older = if is_confined { older_workers(inputs.state) } else { Vec::new() };
-    found(findings(&inputs.answering().collect::<Vec<_>>(), &older))
+    found(findings(&inputs.answering().collect::<Vec<_>>()))
 }
 
-/// `older`: the workers that may no longer list pods.
-fn findings(nodes: &[&wire::NodeStatusReply], older: &[String]) -> Vec<Finding> {
+fn findings(nodes: &[&wire::NodeStatusReply]) -> Vec<Finding> {
     let reports =
         || nodes.iter().filter_map(|node| Some((&node.name, node.network_policy.as_ref()?)));
     let mut findings = Vec::new();
@@ -64,17 +48,9 @@ fn findings(nodes: &[&wire::NodeStatusReply], older: &[String]) -> Vec<Finding> 
         if reports().all(|(_, report)| !report.enabled) {
             let text = "policies exist, but nothing enforces them; set cluster.networkPolicy.enabled: true";
             findings.push(Finding::from(text.to_owned()).with_next("config edit"));
-        } else if !older.is_empty() {
-            let text = format!(
-                "not on {}: an older musterd cannot read the pods, so those that it runs are cut off or \
-                 unprotected; upgrade it",
-                short_list(older)
-            );
-            findings.push(Finding::from(text).with_next("members"));
         } else if !without.is_empty() {
-            let text =
-                format!("not on {}: an older musterd or configuration", short_list(&without));
-            findings.push(Finding::from(text).with_next("members"));
+            let text = format!("not on {}: an older configuration", short_list(&without));
+            findings.push(Finding::from(text).with_next("config status"));
         }
     }
     // All nodes report a policy that cannot be read.
@@ -107,7 +83,7 @@ mod tests {
                     ..Default::default()
                 }
             });
-            let all = findings(&nodes.each_ref(), &[]).into_iter();
+            let all = findings(&nodes.each_ref()).into_iter();
             all.map(|finding| finding.text).collect::<Vec<_>>().join("|")
         };
         assert_eq!(texts([Some((0, false, "")), None]), "");

@@ -6,7 +6,6 @@ use muster_types::text::sanitize;
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
-use super::network_policies::older_workers;
 use super::warnings::MAX_FINDINGS;
 
 /// Finds the removed control-plane nodes whose keys still work.
@@ -25,8 +24,7 @@ pub(super) fn removed_key_holders(inputs: &HealthInputs) -> RuleOutcome {
     }))
 }
 
-/// Finds the workers with a file that they could not scrub, those whose own token admits control-plane nodes, and
-/// older ones.
+/// Finds the workers with a file that they could not scrub, and those whose own token admits control-plane nodes.
 pub(super) fn workers_with_secrets(inputs: &HealthInputs) -> RuleOutcome {
     let state = inputs.state;
     let files = inputs.answering().flat_map(|node| {
@@ -47,11 +45,5 @@ pub(super) fn workers_with_secrets(inputs: &HealthInputs) -> RuleOutcome {
         };
         is_dangerous.then(|| Finding::on(name.as_str(), text()).with_next("token list"))
     });
-    let older = older_workers(state).into_iter().map(|name| {
-        Finding::on(
-            &name,
-            format!("{name} has an older musterd, which deletes no secret; upgrade it"),
-        )
-    });
-    found(files.chain(tokens).chain(older))
+    found(files.chain(tokens))
 }

@@ -68,14 +68,8 @@ pub(super) fn unapplied_config(
 }
 
 pub(super) fn other_version(node: &wire::NodeStatusReply) -> Option<String> {
-    // 20faab8c has the version of 6b7d5842, but does not name its architecture.
-    let advice = if node.architecture.is_empty() {
-        "; it is too old for this cluster, so upgrade it now"
-    } else {
-        ""
-    };
     if node.version != VERSION {
-        return Some(format!("{} runs {}, not {VERSION}{advice}", node.name, node.version));
+        return Some(format!("{} runs {}, not {VERSION}", node.name, node.version));
     }
     let is_comparable = node.architecture == std::env::consts::ARCH && !node.build.is_empty();
     (is_comparable && node.build != build()).then(|| {

@@ -1,7 +1,7 @@
 //! Leadership transfer (Ongaro, "Consensus: Bridging Theory and Practice", section 3.10). The leader stops, and asks
 //! followers with its whole log to start an election. If that fails, their election timers do it.
 //!
-//! openraft's own transfer needs messages that 0.1.0 lacks. A follower refuses every candidate during the leader's lease. A candidate has no
+//! openraft's own transfer needs messages that Muster does not send. A follower refuses every candidate during the leader's lease. A candidate has no
 //! lease, and votes for one with a higher id in its term. So the leader asks as many followers as make a majority with
 //! itself, the highest id last. No read depends on the lease.
 

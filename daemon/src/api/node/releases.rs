@@ -1,6 +1,5 @@
 //! Calls of other members about the releases that this node has.
 
-use std::convert::identity;
 use std::sync::Arc;
 
 use muster_messages::node::{
@@ -49,8 +48,7 @@ pub(super) async fn fetch(
     let wanted = wanted.filter_map(|number| usize::try_from(number).ok());
     let chosen = releases.choose(&release, wanted, Instant::now().into_std());
     let Some(chosen) = chosen else { return Ok(FetchReleaseChunkReply::default()) };
-    let encode = if request.accepts_compressed { compress_chunk } else { identity };
-    let read = tokio::task::spawn_blocking(move || release.read(chosen).map(encode)).await;
+    let read = tokio::task::spawn_blocking(move || release.read(chosen).map(compress_chunk)).await;
     let body = read.map_err(|error| Status::internal(error.to_string()))?;
     // The disk has damaged the chunk. The caller gets it elsewhere.
     let body = body.map_err(|error| Status::data_loss(muster_types::error::chain(&error)))?;
@@ -78,22 +76,20 @@ mod tests {
         assert_eq!(found, [true, false]);
     }
 
-    /// A released version would take a compressed chunk for wrong bytes, and never ask this node again.
     #[tokio::test]
-    async fn only_a_caller_that_accepts_it_gets_a_compressed_chunk() {
+    async fn a_chunk_is_sent_compressed() {
         let (directory, bytes) = (tempfile::tempdir().unwrap(), [1; 1000]);
         let mut hasher = ChunkHasher::default();
         hasher.update(&bytes);
         let signed = SignedManifest::unsigned(ReleaseManifest::of_objects(hasher)).unwrap();
-        for accepts_compressed in [false, true] {
-            let releases = NodeReleases::new(directory.path());
-            releases.store().load().unwrap();
-            releases.store().create(&signed).unwrap().write(0, &bytes).unwrap();
-            let release = signed.digest().as_bytes().to_vec();
-            let request = FetchReleaseChunkRequest { release, wanted: vec![0], accepts_compressed };
-            let body = fetch(&releases, Role::ControlPlane, request).await.unwrap().body;
-            assert_eq!(body.len() < bytes.len(), accepts_compressed);
-            assert!(signed.manifest().chunks().all(|chunk| chunk.decode(&body).is_some()));
-        }
+        let releases = NodeReleases::new(directory.path());
+        releases.store().load().unwrap();
+        releases.store().create(&signed).unwrap().write(0, &bytes).unwrap();
+        let release = signed.digest().as_bytes().to_vec();
+        let request =
+            FetchReleaseChunkRequest { release, wanted: vec![0], accepts_compressed: true };
+        let body = fetch(&releases, Role::ControlPlane, request).await.unwrap().body;
+        assert!(body.len() < bytes.len());
+        assert!(signed.manifest().chunks().all(|chunk| chunk.decode(&body).is_some()));
     }
 }

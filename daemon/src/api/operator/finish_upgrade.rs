@@ -17,7 +17,7 @@ use super::context::{CallContext, not_begun, refusal_status};
 use super::level_changes::{self, Workloads};
 use super::list_gains::{self, Answers};
 use crate::config::agreed;
-use crate::health::network_policies::{older_workers, without_pod_security};
+use crate::health::network_policies::without_pod_security;
 use crate::operations::config::node_checks::request_for_current;
 
 impl OperatorContext {
@@ -82,7 +82,7 @@ impl OperatorContext {
         request: &wire::FinishUpgradeRequest,
     ) -> Result<Vec<wire::LevelChange>, Status> {
         if state.kubernetes().is_none() {
-            return Ok(level_changes::of_level_6(None, &older_workers(state)));
+            return Ok(level_changes::of_level_6(None));
         }
         let specs = self.node.status.get(|node| node.kubernetes.specs.clone());
         let specs =
@@ -90,9 +90,6 @@ impl OperatorContext {
         let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
         let workloads = read_workloads(state, &specs, &mut client).await?;
         if !request.dry_run {
-            if let Some(why) = workloads.refusal().filter(|_| !request.allows_older_workers) {
-                return Err(Status::failed_precondition(why));
-            }
             let names = workloads.namespaces.as_deref().unwrap_or_default();
             pod_security::exempt(&mut client, names).await.map_err(|error| {
                 Status::failed_precondition(format!(
@@ -102,7 +99,7 @@ impl OperatorContext {
                 ))
             })?;
         }
-        Ok(level_changes::of_level_6(Some(&workloads), &workloads.older_workers))
+        Ok(level_changes::of_level_6(Some(&workloads)))
     }
 
     /// A node that does not answer is left out: its next start brings the default too.
@@ -152,7 +149,6 @@ async fn read_workloads(
     let spec = std::sync::Arc::clone(&specs.borrow());
     let mut workloads = Workloads {
         api_servers: state.control_plane_ids().len(),
-        older_workers: older_workers(state),
         enforces_already: spec.enforces_policies,
         ..Workloads::default()
     };

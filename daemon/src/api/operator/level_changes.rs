@@ -2,7 +2,6 @@
 
 use muster_kubernetes::api::pod_security::ENFORCE_LABEL;
 use muster_messages::operator::LevelChange;
-use muster_types::text::short_list;
 
 /// Most items of one change. The reply is one message.
 const MAX_ITEMS: usize = 1_000;
@@ -17,26 +16,10 @@ pub(super) struct Workloads {
     pub(super) enforces_already: bool,
     /// Those that nodes forward to pods; `None` with another pod network.
     pub(super) ports: Option<Vec<String>>,
-    /// Those that read the pods from the API.
-    pub(super) older_workers: Vec<String>,
     pub(super) api_servers: usize,
 }
 
 impl Workloads {
-    /// Returns the refusal if pods of an older worker would be cut off or unprotected.
-    pub(super) fn refusal(&self) -> Option<String> {
-        let has_policies = self.policies.as_ref().is_some_and(|all| !all.is_empty());
-        (has_policies && !self.older_workers.is_empty()).then(|| {
-            format!(
-                "the cluster has network policies, and the older musterd of {} could not enforce them afterwards: \
-                 the pods there would be cut off or unprotected\n\
-                 nothing was changed\n\
-                 try: upgrade these workers, or `musterctl upgrade finish --allow-older-workers`",
-                short_list(&self.older_workers)
-            )
-        })
-    }
-
     fn changes(&self) -> Vec<LevelChange> {
         let mut all = Vec::new();
         if let Some(namespaces) = &self.namespaces {
@@ -52,15 +35,11 @@ impl Workloads {
             );
             all.push(change("pod-security", &text, namespaces));
         }
-        if let Some(policies) = &self.policies {
-            if !self.enforces_already {
-                let text = "Network policies come into force, unless you set cluster.networkPolicy.enabled: false";
-                all.push(change("network-policies", text, policies));
-            }
-            let text = "Workers can no longer list Pods. These workers have an older musterd: until their upgrade, \
-                        any network policy leaves their pods cut off or unprotected";
-            let older = &self.older_workers;
-            all.extend((!older.is_empty()).then(|| change("older-workers", text, older)));
+        if let Some(policies) = &self.policies
+            && !self.enforces_already
+        {
+            let text = "Network policies come into force, unless you set cluster.networkPolicy.enabled: false";
+            all.push(change("network-policies", text, policies));
         }
         if let Some(ports) = &self.ports {
             let text = "Muster opens a host's firewall towards pods only for pods, members and established \
@@ -75,21 +54,13 @@ impl Workloads {
 }
 
 /// `workloads`: `None` in a cluster without Kubernetes.
-pub(super) fn of_level_6(
-    workloads: Option<&Workloads>,
-    older_workers: &[String],
-) -> Vec<LevelChange> {
+pub(super) fn of_level_6(workloads: Option<&Workloads>) -> Vec<LevelChange> {
     let secrets = "Workers drop the founding token and the key of the Secrets from their files. If workers had that \
                    key, replace it afterwards with `musterctl pki rotate secrets`";
     let mut all = vec![
         change("founding-token", "The founding token admits only workers", &[]),
         change("worker-secrets", secrets, &[]),
     ];
-    let text = "These workers have an older musterd. Until their upgrade they keep their secrets, and their pods reach a \
-                metadata service";
-    all.extend(
-        (!older_workers.is_empty()).then(|| change("unchanged-workers", text, older_workers)),
-    );
     all.extend(workloads.into_iter().flat_map(Workloads::changes));
     all
 }
@@ -101,28 +72,5 @@ pub(super) fn change(id: &str, text: &str, items: &[String]) -> LevelChange {
         text: text.to_owned(),
         items: listed.to_vec(),
         omitted: rest.len() as u64,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_older_worker_is_refused_only_with_a_policy_and_named_whenever_one_could_come() {
-        let outcome = |policies: Option<&[&str]>, older: &[&str]| {
-            let owned = |all: &[&str]| all.iter().map(|one| (*one).to_owned()).collect();
-            let workloads = Workloads {
-                policies: policies.map(owned),
-                older_workers: owned(older),
-                ..Workloads::default()
-            };
-            let is_named = workloads.changes().iter().any(|change| change.id == "older-workers");
-            (workloads.refusal().is_some(), is_named)
-        };
-        assert_eq!(outcome(Some(&["x/deny"]), &["w"]), (true, true));
-        assert_eq!(outcome(Some(&[]), &["w"]), (false, true));
-        assert_eq!(outcome(None, &["w"]), (false, false));
-        assert_eq!(outcome(Some(&["x/deny"]), &[]), (false, false));
     }
 }

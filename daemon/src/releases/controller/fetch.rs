@@ -274,6 +274,7 @@ async fn call(
             let request = FetchReleaseChunkRequest {
                 release: release.as_bytes().to_vec(),
                 wanted: wanted.iter().filter_map(|number| u32::try_from(*number).ok()).collect(),
+                // A node of 0.2.0 compresses only on request.
                 accepts_compressed: true,
             };
             let mut client = client(&endpoint, member);
