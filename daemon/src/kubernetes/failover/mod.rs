@@ -149,7 +149,7 @@ impl Failover {
         // A new leader begins to follow a member long after its loss.
         let last_heard = self.liveness.borrow().get(&node).and_then(|seen| seen.last_heard);
         let since = last_heard.map_or_else(Instant::now, Instant::from);
-        let mut has_withdrawn = false;
+        let mut was_gone = false;
         let mut is_done = false;
         while self.is_missing(&node) && self.is_ready(&name) {
             if is_done || !self.may_withdraw(&node) {
@@ -158,9 +158,10 @@ impl Failover {
             }
             // A suspicion starts the probes, so they overlap with the time in which it may be refuted.
             if Box::pin(self.is_gone(node)).await {
+                // An earlier leader may have taken its pods out already.
+                was_gone = true;
                 match Box::pin(self.withdraw(&mut client, node, &name)).await {
                     Ok(pods) => {
-                        has_withdrawn |= pods.withdrawn > 0;
                         is_done = pods.left == 0;
                         errors.send_modify(|errors| drop(errors.remove(&node)));
                     }
@@ -176,7 +177,7 @@ impl Failover {
             timeout(PROBE_PAUSE, returned).await.ok();
         }
         // Otherwise its kubelet puts the pods back: a new one at once, any other within 10 s of its next list.
-        if has_withdrawn && self.is_ready(&name) && self.has_run_since(node, since).await {
+        if was_gone && self.is_ready(&name) && self.has_run_since(node, since).await {
             let restored = dead_node::restore_pods(&mut client, &name, clock::now_millis());
             match Box::pin(restored).await {
                 Ok(0) => {}
