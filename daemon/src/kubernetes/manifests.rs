@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::FutureExt as _;
+use muster_config::ClusterConfig;
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::manifests::{ALL_MANIFESTS, ManifestProblems, Manifests, reconcile};
 use muster_state::ClusterState;
@@ -52,12 +53,12 @@ impl ManifestController {
         status: StatusWriter,
     ) -> Self {
         Self {
+            has_work: had_manifests(&group.state()),
             group,
             client,
             uploads,
             status,
             progress: ManifestProgress::default(),
-            has_work: false,
         }
     }
 }
@@ -104,6 +105,12 @@ impl Controller for ManifestController {
     fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
         state.config_version()
     }
+}
+
+/// Returns true if the version before the current one has manifests. An earlier term may not have deleted their objects.
+fn had_manifests(state: &ClusterState) -> bool {
+    let Some(previous) = state.revisions().nth_back(1) else { return false };
+    ClusterConfig::parse(&previous.files).is_ok_and(|config| !config.manifests().is_empty())
 }
 
 /// The passes over one version of the configuration.
