@@ -8,6 +8,7 @@ use muster_pki::leaf::{BACKDATE, NODE_LIFETIME};
 use muster_state::ClusterState;
 use muster_state::feature_level::REVOCATION;
 use muster_types::UnixMillis;
+use muster_units::units::version_rules::OLDEST_PEER;
 
 use crate::pki::kubernetes_keys::{kubelet_user, proxy_user};
 
@@ -17,8 +18,9 @@ const DENIAL_TIME: Duration = NODE_LIFETIME.saturating_add(BACKDATE);
 /// Returns the clients to deny at this time. A certificate without a node's id is denied by its user, unless a member
 /// may depend on such a certificate: a successor of the same name, or any kube-proxy.
 pub(super) fn clients(state: &ClusterState, now: UnixMillis) -> Vec<RevokedClient> {
-    // From this level on, every node renews its certificates with its id.
-    let has_ids = state.feature_level() >= REVOCATION;
+    // From this level on, every node renews its certificates with its id. An upgrade by hand may have left an older one.
+    let has_ids = state.feature_level() >= REVOCATION
+        && state.members().all(|member| member.version.parse() >= Some(OLDEST_PEER));
     let (mut nodes, mut users) = (Vec::new(), BTreeSet::new());
     for (node, gone) in state.removed() {
         if now.saturating_duration_since(gone.removed_at) < DENIAL_TIME {
@@ -41,14 +43,15 @@ mod tests {
 
     use super::*;
 
-    /// The worker 7 is removed, and the worker 8 has its name.
-    fn replaced(level: u8) -> ClusterState {
+    /// The worker 7 is removed, and the worker 8 of this version has its name.
+    fn replaced(level: u8, version: &str) -> ClusterState {
         let (mut replica, feature_level) = (TestReplica::founded(1), Some(FeatureLevel(level)));
         let own = MemberReport { feature_level, version: "0.2.0".into(), ..report(1) };
         replica.done(Command::Report(own));
         replica.run(Command::Admit(admit(7, Role::Worker)));
         replica.run(remove(7));
-        let successor = AdmitMember { name: name(7), ..admit(8, Role::Worker) };
+        let successor =
+            AdmitMember { name: name(7), version: version.into(), ..admit(8, Role::Worker) };
         replica.run(Command::Admit(successor));
         replica.state
     }
@@ -59,13 +62,14 @@ mod tests {
         let [proxy, kubelet] =
             [proxy_user(), kubelet_user(&name(7))].map(RevokedClient::UserWithoutNode);
         let denied = |state: ClusterState| clients(&state, state.now());
-        assert_eq!(denied(replaced(6)), [node.clone(), proxy, kubelet]);
-        assert_eq!(denied(replaced(5)), [node]);
+        assert_eq!(denied(replaced(6, "0.2.0")), [node.clone(), proxy, kubelet]);
+        assert_eq!(denied(replaced(6, "0.1.0")), std::slice::from_ref(&node));
+        assert_eq!(denied(replaced(5, "0.2.0")), [node]);
     }
 
     #[test]
     fn a_denial_outlasts_the_certificates_and_then_ends() {
-        let state = replaced(6);
+        let state = replaced(6, "0.2.0");
         let count = |after| clients(&state, state.now().saturating_add(after)).len();
         assert_eq!([NODE_LIFETIME, 2 * NODE_LIFETIME].map(count), [3, 0]);
     }
