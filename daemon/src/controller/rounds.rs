@@ -138,15 +138,15 @@ mod tests {
         let statuses = ControllerStatuses::default();
         let start = Instant::now();
         let mut running =
-            Box::pin(run(Flaky { failures_left: 5, rounds }, states.subscribe(), &statuses));
+            Box::pin(run(Flaky { failures_left: 9, rounds }, states.subscribe(), &statuses));
         let mut run_for = async |seconds| {
             timeout(Duration::from_secs(seconds), &mut running).await.unwrap_err();
             statuses.messages().remove(0)
         };
-        assert!(!keeps_failing(&run_for(9).await));
+        assert!(!keeps_failing(&run_for(29).await));
         assert!(keeps_failing(&run_for(2).await));
         let recovered = run_for(100).await;
-        assert_eq!((recovered.failing_ms, recovered.failures), (None, 5));
+        assert_eq!((recovered.failing_ms, recovered.failures), (None, 9));
         assert!(recovered.last_error.starts_with("cannot write: refused"));
         assert!(!recovered.last_error.contains('\x1b'));
 
@@ -155,7 +155,7 @@ mod tests {
         states.send_replace(Arc::new(TestReplica::founded(1).state));
         run_for(1).await;
         let seconds = std::iter::from_fn(|| Some((times.try_recv().ok()? - start).as_secs()));
-        assert_eq!(seconds.collect::<Vec<_>>(), [0, 1, 3, 7, 12, 17, 112]);
+        assert_eq!(seconds.collect::<Vec<_>>(), [0, 1, 3, 7, 12, 17, 22, 27, 32, 37, 132]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -78,7 +78,7 @@ pub(super) fn controllers(
 ) -> fmt::Result {
     let labelled = || controllers.iter().map(|one| ([("controller", one.name.as_str())], one));
     let failing = labelled().map(|(labels, one)| (labels, u64::from(keeps_failing(one))));
-    out.gauges("muster_controller_failing", "1 if its rounds have failed for 10 s.", failing)?;
+    out.gauges("muster_controller_failing", "1 if its rounds have failed for 30 s.", failing)?;
     let failures = labelled().map(|(labels, one)| (labels, one.failures));
     out.counters("muster_controller_failures", "Rounds that have failed.", failures)
 }

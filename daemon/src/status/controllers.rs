@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Time after which failed rounds are a problem. An election or a restart of an API server is over sooner.
-pub const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
+pub const FAILURE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The results of one controller.
 #[derive(Debug, Default)]

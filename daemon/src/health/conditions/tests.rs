@@ -242,7 +242,7 @@ fn a_controller_of_the_control_plane_is_reported_once_it_keeps_failing() {
         controllers: vec![failing_controller(millis)],
         ..Default::default()
     };
-    let nodes = vec![node("node-1", 9_999), node("node-2", 10_000), node("worker", 10_000)];
+    let nodes = vec![node("node-1", 29_999), node("node-2", 30_000), node("worker", 30_000)];
     let checks = all(&HealthInputs { nodes, ..inputs(&state) });
     let check = checks.iter().find(|check| check.id == "controllers").unwrap();
     assert!(check.warning && check.nodes == ["node-2"], "{check:?}");
@@ -337,7 +337,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         lacks_pod_security: true,
         failing_watches: vec!["the nodes: forbidden".to_owned()],
-        controllers: vec![failing_controller(10_000)],
+        controllers: vec![failing_controller(30_000)],
         machine_warnings: vec!["swap is on".to_owned()],
         secret_files: vec!["/root/node.yaml".to_owned()],
         config: Some(wire::NodeConfigStatus {

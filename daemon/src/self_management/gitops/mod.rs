@@ -73,8 +73,9 @@ impl Controller for GitOpsController {
             self.watcher = JoinSet::new();
             return Ok(UNTIL_CHANGED);
         }
+        // The node's readiness shows why its Kubernetes has not started.
         let Some(mut client) = self.operations.kubernetes_client() else {
-            bail!("this node does not run Kubernetes");
+            return Ok(BUSY_INTERVAL);
         };
         if self.watcher.is_empty() {
             self.start_watcher();
