@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use muster_kubernetes::spec::RevokedClient;
 use muster_pki::leaf::{BACKDATE, NODE_LIFETIME};
+use muster_release::version_rules::OLDEST_PEER;
 use muster_state::ClusterState;
 use muster_state::feature_level::REVOCATION;
 use muster_types::UnixMillis;
-use muster_units::units::version_rules::OLDEST_PEER;
 
 use crate::pki::kubernetes_keys::{kubelet_user, proxy_user};
 

@@ -31,7 +31,7 @@ pub(crate) struct Finish {
     /// Only show what changes
     #[arg(long)]
     dry_run: bool,
-    /// Only a control plane of 0.2.0 reads it
+    /// Accept that workers of 0.1.0 can no longer enforce network policies
     #[arg(long, hide = true)]
     allow_older_workers: bool,
 }

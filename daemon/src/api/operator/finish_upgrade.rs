@@ -5,6 +5,7 @@ use muster_config::{ListRule, MERGED_LISTS};
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, exposure, pod_security};
 use muster_kubernetes::spec::{KeyFile, SpecReceiver};
 use muster_messages::operator as wire;
+use muster_release::version_rules::OLDEST_PEER;
 use muster_state::command::RaiseFeatureLevel;
 use muster_state::feature_level::POD_CONFINEMENT;
 use muster_state::view::feature_levels;
@@ -90,6 +91,14 @@ impl OperatorContext {
         let mut client = KubernetesApiClient::local(&specs, KeyFile::AdminClient);
         let workloads = read_workloads(state, &specs, &mut client).await?;
         if !request.dry_run {
+            // An upgrade by hand may have left such a worker.
+            let older = state.members().find(|member| member.version.parse() < Some(OLDEST_PEER));
+            if let Some(member) = older.filter(|_| !request.allows_older_workers) {
+                return Err(Status::failed_precondition(format!(
+                    "{} runs a version before {OLDEST_PEER}, and could not enforce network policies; upgrade or remove it",
+                    member.name
+                )));
+            }
             let names = workloads.namespaces.as_deref().unwrap_or_default();
             pod_security::exempt(&mut client, names).await.map_err(|error| {
                 Status::failed_precondition(format!(
