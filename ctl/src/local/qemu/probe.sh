@@ -5,7 +5,11 @@
 # In a virtual machine, /dev/kvm may open and yet be unusable. QEMU then aborts or hangs, or KVM interprets each
 # instruction, which is far slower than QEMU's emulation. So the guest has work to do, and a time limit.
 set -euo pipefail
-(($#)) || set -- -accel kvm -cpu host
+if (($# == 0)); then
+  # Without Intel's or AMD's extension, /dev/kvm is that of PVM, which runs only kernels that are made for it.
+  grep -qwE 'vmx|svm' /proc/cpuinfo || exit 1
+  set -- -accel kvm -cpu host
+fi
 firmware=$(mktemp)
 trap 'rm -f "$firmware"' EXIT
 {
