@@ -19,7 +19,7 @@ if "$probe" -accel absent; then fail 'a failure of QEMU has passed'; fi
 
 say '/dev/kvm opens but does not work, and cluster create falls back to emulation'
 # The mount is private to this part.
-if "$probe"; then mount --bind /dev/null /dev/kvm; fi
+[[ ! -e /dev/kvm ]] || mount --bind /dev/null /dev/kvm
 trap 'end_cluster $?' EXIT
 musterctl cluster create --provider qemu --image "$(built smoke raw)" --name lab --dir "$work/cluster" \
   --control-planes 1 --workers 0 --no-kubernetes
