@@ -165,7 +165,7 @@ mod tests {
         let statuses = ControllerStatuses::default();
         let running = run(Flaky { failures_left: 100, rounds }, states.subscribe(), &statuses);
         timeout(Duration::from_mins(1), running).await.unwrap_err();
-        let status = statuses.messages().remove(0);
-        assert!(!status.running && !keeps_failing(&status) && !status.last_error.is_empty());
+        let shown = statuses.messages().remove(0);
+        assert!(!shown.running && !keeps_failing(&shown) && !shown.last_error.is_empty());
     }
 }

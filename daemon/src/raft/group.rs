@@ -118,9 +118,9 @@ impl RaftGroup {
         self.state.clone()
     }
 
-    /// Waits until this node leads, and then for `pause`. A loop that acts only on the leader thus has no
-    /// timer on other nodes. Only pauses once Raft has stopped.
-    pub(super) async fn sleep_as_leader(&self, pause: Duration) {
+    /// Waits until this node leads, and then for `pause`. Raft's own loops thus have no timer on other nodes.
+    /// Only pauses once Raft has stopped.
+    pub async fn sleep_as_leader(&self, pause: Duration) {
         let mut server = self.channels.server.clone();
         server.wait_for(|metrics| metrics.current_leader == Some(self.me)).await.ok();
         sleep(pause).await;

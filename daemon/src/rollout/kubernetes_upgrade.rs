@@ -463,6 +463,6 @@ mod tests {
         let down = BTreeSet::from(["c".to_owned()]);
         check_all_asked(&nodes[..3], &down).unwrap();
         let refusal = check_all_asked(&nodes, &down).unwrap_err();
-        assert!(refusal.message().contains("on 1 node: not asked"), "{refusal}");
+        assert!(refusal.reason.contains("on 1 node: not asked"), "{refusal}");
     }
 }

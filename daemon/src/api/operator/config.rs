@@ -134,7 +134,7 @@ impl OperatorContext {
 }
 
 /// Finds a version; [`ConfigVersion::NONE`] for the current one.
-fn find(
+pub(super) fn find(
     state: &ClusterState,
     version: ConfigVersion,
 ) -> Result<std::sync::Arc<ConfigRevision>, Status> {

@@ -35,6 +35,7 @@ fn the_api_has_no_controller() -> Result<()> {
         "self_management",
         "is_leader(",
         "tenure(",
+        "sleep_as_leader(",
         "Caller::controller",
         "AuditActor::Cluster",
         "AuditActor::Object",

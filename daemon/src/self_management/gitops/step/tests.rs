@@ -9,7 +9,7 @@ use muster_state::{AuditActor, Command, MemberReport};
 use muster_types::FeatureLevel;
 
 use super::*;
-use crate::api::operator::rollout_request::parse_start;
+use crate::operations::rollouts::request::RolloutRequest;
 
 const BY: AuditActor = AuditActor::Object;
 
@@ -72,7 +72,8 @@ impl Cluster {
                     by: BY,
                 }),
                 Step::Start(start) => {
-                    Command::StartRollout(Box::new(parse_start(&state, BY, *start).unwrap()))
+                    let request = RolloutRequest::parse(&state, BY, *start).unwrap();
+                    Command::StartRollout(Box::new(request.start))
                 }
                 Step::Control(rollout, action) => {
                     Command::ControlRollout(ControlRollout { rollout, action, by: BY })
