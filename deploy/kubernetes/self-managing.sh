@@ -126,7 +126,7 @@ private_directories() {
   local root directory files
   root=/proc/$(pid_of "$dead")/root
   [[ -d $root/run/muster ]] || return
-  for directory in "$root/run/muster/kube-apiserver" "$cluster/$dead"/state/{raft,etcd}; do
+  for directory in "$root"/{run/muster/kube-apiserver,var/lib/muster/{raft,etcd}}; do
     [[ -e $directory ]] || continue
     files=$(find "$directory/" -type f -print -quit) || return
     [[ -z $files ]] || printf '%s ' "${directory##*/}"
