@@ -302,13 +302,9 @@ mod tests {
     /// The bug: one such setting made every later `--wait` fail.
     #[test]
     fn a_setting_without_effect_is_only_a_warning_of_a_wait() {
-        let idle = "has no effect: this node runs no Kubernetes";
-        for (message, warnings, state) in [(idle, 1, "applied"), ("no such file", 0, "problems")] {
-            let problems = vec![ConfigProblem {
-                path: "a".to_owned(),
-                message: message.to_owned(),
-                ..Default::default()
-            }];
+        for (harmless, warnings, state) in [(true, 1, "applied"), (false, 0, "problems")] {
+            let problems =
+                vec![ConfigProblem { path: "a".to_owned(), message: "why".to_owned(), harmless }];
             let mut status = NodeConfigStatus { version: 2, problems, ..Default::default() };
             assert_eq!(take_warnings(&mut status).len(), warnings);
             assert_eq!(NodeView::new(status, 2).state, state);
