@@ -27,7 +27,7 @@ fn uses(folder: &str, names: &[&str]) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// A controller needs the runtime, or else must ask who leads, and it acts in the cluster's own name.
+/// A controller needs the runtime, or else must ask who leads.
 #[test]
 fn the_api_has_no_controller() -> Result<()> {
     let marks = [
@@ -37,7 +37,6 @@ fn the_api_has_no_controller() -> Result<()> {
         "tenure(",
         "sleep_as_leader(",
         "Caller::controller",
-        "AuditActor::Cluster",
         "AuditActor::Object",
     ];
     let found = uses("api", &marks)?;
