@@ -79,8 +79,10 @@ fn without_a_majority_nothing_is_done_to_etcd_that_cannot_be_audited() {
         eventually("the deferred entries", || {
             let audit = cluster.ctl(&["audit", "-o", "json"])?.json()?;
             let entries = audit["entries"].as_array().into_iter().flatten();
+            let of_etcd =
+                entries.filter(|e| e["action"].as_str().is_some_and(|it| it.starts_with("etcd-")));
             let done: Vec<_> =
-                entries.filter(|e| e["actor"] == "admin" && e["outcome"] != "begun").collect();
+                of_etcd.filter(|e| e["actor"] == "admin" && e["outcome"] != "begun").collect();
             ensure!(
                 done.iter().map(|e| &e["action"]).eq(["etcd-snapshot", "etcd-client-certificate"]),
                 "{audit}"

@@ -34,6 +34,7 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("context remove renamed-FORM --yes", &[0]),
     ("operator keygen DIR/key-FORM", &[0]),
     ("release keygen DIR/release-FORM.key", &[0]),
+    ("release public-key DIR/release-FORM.key", &[0]),
     ("release build DIR DIR/release-FORM", &[1]),
     ("release sign DIR/token --key DIR/release-FORM.key", &[1]),
     (
