@@ -59,7 +59,11 @@ fn a_release_that_corrupts_its_state_does_not_reach_a_second_node() {
                 && after_fallback.matches("must be re-initialised").count() == 1,
             "{log}"
         );
-        cluster.until_shown("rollout status", &format!("musterctl node remove {name}"))?;
+        eventually("the pause", || {
+            let status = cluster.run("rollout status -o json")?.json()?;
+            ensure!(status["rollout"]["phase"] == "paused", "{status}");
+            Ok(())
+        })?;
 
         // The removal of the holder frees the slot.
         eventually("the removal", || cluster.run(&format!("node remove {name} --yes"))?.success())?;
