@@ -83,9 +83,13 @@ fn a_node_stays_in_its_services_unless_its_machine_is_gone_and_failover_is_on() 
         stays_in_service(&kubectl, "turned off")?;
         configure(&cluster, "cluster: {fastFailover: true}")?;
         kubectl.until(&endpoints_of_worker("web"), "false")?;
+        // A running kubelet may put its pod back before the leader does.
+        let kubelet = pid(&cluster.node("worker-1").host, "kubelet")?;
+        signal("-STOP", kubelet)?;
         lab.heal()?;
-        until_served_by(&client, web, 4)?;
-        eventually("the event", || ensure_events(&cluster, "pods-restored", 1))
+        eventually("the event", || ensure_events(&cluster, "pods-restored", 1))?;
+        signal("-CONT", kubelet)?;
+        until_served_by(&client, web, 4)
     });
 }
 
