@@ -1,5 +1,8 @@
 //! Crates are layers: what each may link, and which may name a library that belongs to one place.
 
+use std::collections::BTreeSet;
+use std::process::Command;
+
 use anyhow::{Context as _, Result, ensure};
 use muster_structure::bans::{DependencyBans, dependents};
 use muster_structure::cycles::against_order;
@@ -169,5 +172,25 @@ fn an_import_is_found_by_any_path() -> Result<()> {
     let found = against_order(&root, &["other", "direct", "indirect", "api"])?;
     assert_eq!(found, ["direct imports api", "indirect imports api"]);
     assert_eq!(against_order(&root, &["api", "direct", "indirect"])?, ["other is not listed"]);
+    Ok(())
+}
+
+/// Returns every package with its features, one on each line.
+fn features(options: &[&str]) -> Result<BTreeSet<String>> {
+    let mut cargo = Command::new("cargo");
+    cargo.args(["tree", "--locked", "--workspace", "--prefix=none", "--format={p} {f}"]);
+    let output = cargo.args(options).current_dir(workspace()).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout)?;
+    Ok(text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
+}
+
+/// With other features, `tests/unit.sh` would compile most of the workspace a second time.
+#[test]
+fn the_crates_that_unit_tests_leave_out_enable_no_feature_of_another() -> Result<()> {
+    let all = features(&[])?;
+    let part = features(&["--exclude=muster-tests", "--exclude=muster-bench"])?;
+    let changed: Vec<_> = part.difference(&all).collect();
+    ensure!(changed.is_empty() && part.len() > 100, "these have fewer features: {changed:?}");
     Ok(())
 }
