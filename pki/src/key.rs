@@ -1,12 +1,14 @@
-//! Private keys as PKCS#8, wiped when dropped, and short-lived signers made from them. ring's key
-//! pairs are not wiped, so this module keeps none beyond one call.
+//! Private keys as PKCS#8, wiped when dropped, and short-lived signers made from them. This module
+//! keeps no signer beyond one call.
 
 use std::fmt;
 use std::sync::Arc;
 
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _,
+};
 use data_encoding::BASE64;
-use ring::rand::{SecureRandom, SystemRandom};
-use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::asn1_rs::Any;
@@ -15,7 +17,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 use zeroize::Zeroizing;
 
 /// Prefix of the 32-byte seed in the PKCS#8 version 1 form of an Ed25519 key (RFC 8410 section 7).
-/// ring's version 2 form is not used, because OpenSSL 3.0 does not read it.
+/// The version 2 form is not used, because OpenSSL 3.0 does not read it.
 const ED25519_PKCS8: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
@@ -138,11 +140,11 @@ impl PrivateKey {
         self.signer().public
     }
 
-    /// The key with a certificate chain issued for it, ready for TLS. rustls keeps the key as ring's
-    /// key pair, which is not wiped, until the value is dropped.
+    /// The key with a certificate chain issued for it, ready for TLS. rustls keeps the key
+    /// until the value is dropped.
     pub(crate) fn certified(&self, chain: Vec<CertificateDer<'static>>) -> Arc<CertifiedKey> {
         let pkcs8 = PrivatePkcs8KeyDer::from(self.pkcs8()).into();
-        let key = rustls::crypto::ring::sign::any_supported_type(&pkcs8)
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&pkcs8)
             .expect("the key was parsed when it was created");
         Arc::new(CertifiedKey::new(chain, key))
     }
@@ -152,17 +154,13 @@ impl PrivateKey {
             KeyAlgorithm::Ed25519 => {
                 let pair = Ed25519KeyPair::from_seed_unchecked(ed25519_seed(&self.pkcs8)?).ok()?;
                 let public = pair.public_key().as_ref().to_vec();
-                (RingKeyPair::Ed25519(Box::new(pair)), public)
+                (KeyPair::Ed25519(Box::new(pair)), public)
             }
             KeyAlgorithm::P256 => {
-                let pair = EcdsaKeyPair::from_pkcs8(
-                    &ECDSA_P256_SHA256_ASN1_SIGNING,
-                    &self.pkcs8,
-                    &SystemRandom::new(),
-                )
-                .ok()?;
+                let pair =
+                    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &self.pkcs8).ok()?;
                 let public = pair.public_key().as_ref().to_vec();
-                (RingKeyPair::P256(Box::new(pair)), public)
+                (KeyPair::P256(Box::new(pair)), public)
             }
         };
         Some(ParsedSigningKey {
@@ -172,7 +170,7 @@ impl PrivateKey {
     }
 }
 
-/// Encodes an Ed25519 seed as PKCS#8 that ring, rustls, OpenSSL and Go read.
+/// Encodes an Ed25519 seed as PKCS#8 that rustls, OpenSSL and Go read.
 pub(crate) fn ed25519_pkcs8(seed: &[u8; 32]) -> Zeroizing<Vec<u8>> {
     let mut pkcs8 = Zeroizing::new(Vec::with_capacity(ED25519_PKCS8.len() + seed.len()));
     pkcs8.extend_from_slice(&ED25519_PKCS8);
@@ -220,14 +218,14 @@ impl rcgen::PublicKeyData for RawPublicKey {
     }
 }
 
-enum RingKeyPair {
+enum KeyPair {
     Ed25519(Box<Ed25519KeyPair>),
     P256(Box<EcdsaKeyPair>),
 }
 
 /// A parsed private key, kept for one call only.
 pub(crate) struct ParsedSigningKey {
-    pair: RingKeyPair,
+    pair: KeyPair,
     public: RawPublicKey,
 }
 
@@ -244,8 +242,8 @@ impl rcgen::PublicKeyData for ParsedSigningKey {
 impl rcgen::SigningKey for ParsedSigningKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         match &self.pair {
-            RingKeyPair::Ed25519(pair) => Ok(pair.sign(message).as_ref().to_vec()),
-            RingKeyPair::P256(pair) => pair
+            KeyPair::Ed25519(pair) => Ok(pair.sign(message).as_ref().to_vec()),
+            KeyPair::P256(pair) => pair
                 .sign(&SystemRandom::new(), message)
                 .map(|signature| signature.as_ref().to_vec())
                 .map_err(|_| rcgen::Error::RingUnspecified),

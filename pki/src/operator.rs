@@ -7,9 +7,11 @@ mod fuzz;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_ASN1, ED25519, UnparsedPublicKey, VerificationAlgorithm,
+};
 use muster_types::{OperatorKey, P256Point, PublicKey};
 use rcgen::SigningKey as _;
-use ring::signature::{ECDSA_P256_SHA256_ASN1, ED25519, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
@@ -76,7 +78,7 @@ impl OperatorIdentity {
     }
 }
 
-/// A signature with its whole public key. An [`OperatorKey`] has only the compressed point, which ring does not read.
+/// A signature with its whole public key. An [`OperatorKey`] has only the compressed point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OperatorSignature {
     pub key: Vec<u8>,

@@ -5,8 +5,8 @@
 //! is in another session. A reflected proof was made with the other direction's key. Swapped keys
 //! give another message. The exporter must come from a full handshake, never from 0-RTT.
 
+use aws_lc_rs::hmac;
 use muster_types::PublicKey;
-use ring::hmac;
 
 pub use crate::token::HandshakeRole;
 use crate::token::{TokenId, TokenVerifier};

@@ -23,6 +23,8 @@ mod verifier;
 use std::sync::{Arc, LazyLock};
 
 use rustls::SignatureScheme;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 
 pub use self::authentication::{
@@ -44,20 +46,18 @@ const NODE_SCHEMES: &[SignatureScheme] = &[SignatureScheme::ED25519];
 const OPERATOR_SCHEMES: &[SignatureScheme] =
     &[SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519];
 
-/// ring, for peers that are not Muster. It prefers X25519: rustls prefers P-384, with which a handshake takes several
-/// times the processor time.
+/// The provider for peers that are not Muster. A client sends its X25519 key beside the hybrid one, so a server without
+/// the hybrid group needs no second round trip. rustls would put P-384 second, which takes several times as long.
 pub fn general_provider() -> CryptoProvider {
-    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange: docs/limits.md")]
-    let provider = rustls::crypto::ring::default_provider();
-    CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..provider }
+    let kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
+    CryptoProvider { kx_groups, ..default_provider() }
 }
 
-/// ring, with TLS 1.3 suites and [`OPERATOR_SCHEMES`] only. Passed to every builder, so that nothing
+/// The provider with TLS 1.3 suites and [`OPERATOR_SCHEMES`] only. Passed to every builder, so that nothing
 /// depends on a process-wide default.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = general_provider();
-    // A server of rustls chooses P-384 whenever both sides have it. Every client of TLS 1.3 has P-256.
+    // A server of rustls chooses P-384 over X25519 if both sides have it. Every client of TLS 1.3 has P-256.
     provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     provider.signature_verification_algorithms =

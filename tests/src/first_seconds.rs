@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_formation::birth::{
     Ballot, BirthCertificate, BirthCommitment, BirthRecord, Founder, Promise, PromiseSigner as _,
     Proposal, ProposalDraft, SettlementValue, SettlementVote,
@@ -21,7 +22,6 @@ use muster_units::units::etcd::{
     InstalledEtcdProgram, TrustedAuthorities,
 };
 use musterd::machine::membership_file::NodeMembership;
-use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
 

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{Algorithm, Context, SHA256, SHA512};
 use data_encoding::HEXLOWER;
 use muster_types::text::sanitize;
-use ring::digest::{Algorithm, Context, SHA256, SHA512};
 
 use super::error::ComponentError;
 use super::list::{Component, Download};

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_kit::ports::unused_address;
 use muster_messages::operator::FeatureLevels;
-use ring::digest::{SHA256, digest};
 
 use crate::support::{CommandOutput, MockNode, TestUser, mode};
 

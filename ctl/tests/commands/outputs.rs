@@ -4,9 +4,9 @@ use std::fs::File;
 use std::process::Stdio;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_kit::ports::unused_address;
 use muster_pki::token::Token;
-use ring::digest::{SHA256, digest};
 
 use crate::support::{MockNode, TestUser};
 

@@ -1,10 +1,10 @@
 //! Fuzz target of the first release's files, behind their checksums.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_state::codec;
 use muster_state::fixtures::id;
 use muster_types::ClusterId;
-use ring::digest::{SHA256, digest};
 
 use crate::commands::Replay;
 use crate::{node_files, old_store};

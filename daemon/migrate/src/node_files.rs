@@ -6,12 +6,12 @@ use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use data_encoding::HEXLOWER;
 use muster_formation::birth::{BirthCommitment, BirthRecord};
 use muster_pki::identity::IdentityKey;
 use muster_types::etcd::{EtcdPeer, url};
 use muster_types::{ClusterId, NodeId, NodeName, Role};
-use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

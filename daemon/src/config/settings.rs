@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use muster_os::data_disks;
 use muster_state::feature_level::WORKERS_WITHOUT_SECRETS;
@@ -13,7 +14,6 @@ use muster_types::{ConfigVersion, NodeName, Role};
 use muster_units::settings::{
     ConvergenceOutcome, DesiredSettings, FallbackSettings, MachineClaim, SettingsStore,
 };
-use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

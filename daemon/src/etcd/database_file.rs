@@ -4,9 +4,9 @@ use std::fs::Metadata;
 use std::io;
 use std::path::PathBuf;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use futures::stream::{self, BoxStream};
 use muster_backup::{BackupError, read_revision};
-use ring::digest::{Context, SHA256};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 use tokio::task::spawn_blocking;

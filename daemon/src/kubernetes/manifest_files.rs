@@ -6,13 +6,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use muster_config::{Manifest, ManifestSource, split_manifest};
 use muster_kubernetes::manifests::{DesiredObject, Manifests};
 use muster_types::kubernetes::ObjectName;
 use muster_types::limits::MAX_MANIFEST_FILE;
 use muster_units::releases::ReleaseStore;
-use ring::digest::{SHA256, digest};
 
 const MAX_FILE: u64 = MAX_MANIFEST_FILE as u64;
 

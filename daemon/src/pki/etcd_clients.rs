@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::digest;
 use data_encoding::HEXLOWER;
 use muster_pki::authority::{AuthorityKind, MAX_COMMON_NAME};
 use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
@@ -13,7 +14,6 @@ use muster_units::units::etcd::client::{
     EtcdCallTimeouts, EtcdClient, EtcdTls, EtcdTlsError, MemberClient,
 };
 use muster_units::units::etcd::{CertificateWithKey, TrustedAuthorities};
-use ring::digest;
 
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::{ClusterState, Member as ClusterMember};

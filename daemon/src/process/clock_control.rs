@@ -6,18 +6,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clock_steering::unix::UnixClock;
-use clock_steering::{Clock as _, LeapIndicator, TimeOffset};
 use muster_machine::{MAX_NTP_ERROR, has_ntp};
 use muster_messages::hello::ClockSample;
 use muster_messages::operator::TimeSource;
 use muster_os::paths::is_muster_os;
 use muster_types::UnixMillis;
 use muster_types::error::chain;
+use statime_base::{Clock as _, LeapStatus, UTC};
 use tracing::{info, warn};
 
 use super::clock;
 
-const CLOCK: UnixClock = UnixClock::CLOCK_REALTIME;
+const CLOCK: UnixClock<UTC> = UnixClock::CLOCK_REALTIME;
 
 /// Has the generation of the clock until the next boot.
 const GENERATION_FILE: &str = "/run/muster-os/clock-generation";
@@ -28,9 +28,9 @@ const LAST_TIME_FILE: &str = "/var/lib/systemd/timesync/clock";
 /// Smallest difference that is corrected at once. The kernel would slew it for a quarter of an hour.
 const MIN_STEP: Duration = Duration::from_millis(500);
 
-/// Parts per million by which the clock's rate changes for each millisecond of difference. The difference would be gone
+/// The fraction by which the clock's rate changes for each millisecond of difference. The difference would be gone
 /// after 200 s, which must be longer than the interval of the corrections.
-const SLEW_RATE: f64 = 5.0;
+const SLEW_RATE: f64 = 5e-6;
 
 /// True while this process has changed the clock's rate. The lock also keeps the clock and its generation together.
 static IS_SLEWING: Mutex<bool> = Mutex::new(false);
@@ -130,14 +130,14 @@ pub(crate) fn set_before_join(time: UnixMillis) -> io::Result<()> {
 fn slew(is_slewing: &mut bool, offset_ms: i64) -> io::Result<()> {
     if *is_slewing || offset_ms != 0 {
         let offset = i32::try_from(offset_ms).map_err(io::Error::other)?;
-        CLOCK.set_frequency(f64::from(offset) * SLEW_RATE)?;
+        CLOCK.set_frequency(f64::from(offset) * SLEW_RATE).map_err(io::Error::other)?;
         *is_slewing = offset_ms != 0;
     }
     Ok(())
 }
 
 fn step(offset_ms: i64) -> io::Result<()> {
-    CLOCK.step_clock(time_offset(offset_ms))?;
+    CLOCK.step_clock(time_offset(offset_ms)).map_err(io::Error::other)?;
     info!(offset_ms, "the clock was set");
     let touched = File::open(LAST_TIME_FILE).and_then(|file| file.set_modified(clock::now()));
     if let Some(error) = touched.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
@@ -146,17 +146,20 @@ fn step(offset_ms: i64) -> io::Result<()> {
     keep_in_hardware()
 }
 
-/// The kernel takes a fraction of a second only as a positive number.
-fn time_offset(offset_ms: i64) -> TimeOffset {
+/// The fraction of a second is always positive.
+fn time_offset(offset_ms: i64) -> statime_base::Duration {
     let millis = u32::try_from(offset_ms.rem_euclid(1_000)).expect("it is below 1000");
-    TimeOffset { seconds: offset_ms.div_euclid(1_000), nanos: millis * 1_000_000 }
+    statime_base::Duration::from_seconds_nanos(offset_ms.div_euclid(1_000), millis * 1_000_000)
 }
 
 /// Marks the clock as synchronised, so the kernel copies it to the hardware clock at once and every 11 minutes. The
 /// large error tells it from a clock with a time server.
 fn keep_in_hardware() -> io::Result<()> {
-    CLOCK.error_estimate_update(MIN_STEP, MAX_NTP_ERROR)?;
-    Ok(CLOCK.set_leap_seconds(LeapIndicator::NoWarning)?)
+    let [estimate, maximum] = [MIN_STEP, MAX_NTP_ERROR]
+        .map(|error| statime_base::Duration::from_f64_seconds(error.as_secs_f64()));
+    CLOCK.error_estimate_update(estimate, maximum).map_err(io::Error::other)?;
+    CLOCK.leap_update(LeapStatus::None).map_err(io::Error::other)?;
+    CLOCK.synchronization_update(true).map_err(io::Error::other)
 }
 
 /// No test sets the clock, which belongs to the whole machine. tests/os/clocks.sh does.
@@ -165,8 +168,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_back_has_a_positive_fraction() {
-        assert_eq!(time_offset(-1_250), TimeOffset { seconds: -2, nanos: 750_000_000 });
-        assert_eq!(time_offset(1_250), TimeOffset { seconds: 1, nanos: 250_000_000 });
+    fn a_step_keeps_its_fraction_in_both_directions() {
+        assert_eq!(time_offset(-1_250).as_nanos(), -1_250_000_000);
+        assert_eq!(time_offset(1_250).as_nanos(), 1_250_000_000);
     }
 }

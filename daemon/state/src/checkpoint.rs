@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_types::{LogIndex, NodeId, UnixMillis};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::command::{MemberReport, StateCheckpoint};

@@ -7,9 +7,9 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_messages::OperatorMethod;
 use muster_types::{LogIndex, NodeId, Timeline};
-use ring::digest::{SHA256, digest};
 
 use super::command::RecoverCluster;
 use super::etcd::EtcdMemberPhase;

@@ -26,6 +26,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use mdns_sd::{
     DaemonEvent, IfKind, IfPredicate, Receiver, ResolvedService, ScopedIp, ServiceDaemon,
     ServiceEvent, ServiceInfo,
@@ -34,7 +35,6 @@ use muster_types::NodeId;
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_types::text::counted;
-use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
 

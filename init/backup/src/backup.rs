@@ -6,7 +6,7 @@ use std::io::{self, Read, Seek as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 
 use crate::bolt::BoltFile;
 use crate::database::{self, BackupContents, OF_CLUSTER};

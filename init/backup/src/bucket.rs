@@ -69,9 +69,6 @@ pub struct Bucket(AmazonS3);
 
 impl Bucket {
     pub fn open(path: &BucketPath, access: &BucketAccess) -> Result<Self, BucketError> {
-        // The client takes the provider of the process. It is an error only if there is one already.
-        #[expect(deprecated, reason = "ring has no post-quantum key exchange: docs/limits.md")]
-        rustls::crypto::ring::default_provider().install_default().ok();
         let mut options = ClientOptions::new()
             .with_allow_http(true)
             .with_timeout_disabled()

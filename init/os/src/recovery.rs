@@ -10,8 +10,8 @@ use age::secrecy::ExposeSecret as _;
 use age::x25519::{Identity, Recipient};
 use age::{Decryptor, Encryptor};
 use anyhow::{Context as _, Result, anyhow, bail};
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use data_encoding::{BASE64, HEXLOWER};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 
 const PASSPHRASE_BYTES: usize = 32;

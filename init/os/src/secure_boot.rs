@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result, anyhow};
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::BASE64_MIME;
 use muster_files::PRIVATE_MODE;
-use ring::digest::{Context, SHA256};
 
 use crate::paths::RUN;
 use crate::run::{run, write_file};

@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Seek as _};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256, digest};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use futures::StreamExt as _;
@@ -21,7 +22,6 @@ use oci_client::manifest::{
 };
 use oci_client::secrets::RegistryAuth;
 pub use oci_client::{Reference, RegistryOperation};
-use ring::digest::{Context, SHA256, digest};
 use serde_json::{Value, json};
 
 const ARTIFACT_TYPE: &str = "application/vnd.muster.release.v1";
@@ -138,9 +138,6 @@ impl Registry {
         plain_http: bool,
         Credentials { login, description: credentials }: Credentials,
     ) -> Result<Self, RegistryError> {
-        // The client takes the provider of the process. It is an error only if there is one already.
-        #[expect(deprecated, reason = "ring has no post-quantum key exchange: docs/limits.md")]
-        rustls::crypto::ring::default_provider().install_default().ok();
         let auth = login.map_or(RegistryAuth::Anonymous, |(user, password)| {
             RegistryAuth::Basic(user, password)
         });

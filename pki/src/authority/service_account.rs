@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::signature::{KeyPair as _, RsaKeyPair};
 use data_encoding::HEXLOWER;
 use rcgen::PublicKeyData as _;
-use ring::digest::{SHA256, digest};
-use ring::signature::RsaKeyPair;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -98,7 +98,7 @@ impl TryFrom<SecretBytes> for ServiceAccountKey {
             Ok((pair, label)) => Ok(Self(SigningKey::Rsa {
                 der,
                 label,
-                public: RsaPublicKey(pair.public().as_ref().to_vec()),
+                public: RsaPublicKey(pair.public_key().as_ref().to_vec()),
             })),
             Err(_) => {
                 PrivateKey::from_pkcs8(KeyAlgorithm::P256, &der).map(SigningKey::P256).map(Self)

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ring::hkdf;
+use aws_lc_rs::hkdf;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use muster_tests::ctl::output_of;
 use muster_tests::documented_steps::commands_under;
 use muster_tests::{ClusterPlan, LabCluster, scenario, until};
-use ring::digest::{SHA256, digest};
 
 /// Timeout on a loaded machine; normally it takes a second.
 const TIMEOUT: Duration = Duration::from_mins(2);

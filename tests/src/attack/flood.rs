@@ -77,7 +77,7 @@ fn noise(target: SocketAddr) -> Result<()> {
 /// Returns the first packet of a handshake that will never continue.
 fn first_packet(alpn: &[u8], target: SocketAddr) -> Result<Vec<u8>> {
     let config = client(alpn, &IdentityKey::generate(), &RecordingVerifier::default())?;
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &[1; 32]);
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &[1; 32]);
     let endpoint = quinn::EndpointConfig::new(Arc::new(key));
     let mut endpoint = quinn_proto::Endpoint::new(Arc::new(endpoint), None, true, None);
     let now = Instant::now();

@@ -6,10 +6,10 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use clap::Args;
 use muster_backup::read_revision;
 use muster_messages::operator::{EtcdSnapshotChunk, EtcdSnapshotRequest, EtcdSnapshotSource};
-use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -270,9 +270,9 @@ mod tests {
     #[test]
     fn the_hash_may_be_cut_anywhere_and_must_be_right() {
         let data = vec![7; 1000];
-        let hash = ring::digest::digest(&SHA256, &data);
+        let hash = aws_lc_rs::digest::digest(&SHA256, &data);
         let whole: Vec<u8> = data.iter().chain(hash.as_ref()).copied().collect();
-        let of_file = ring::digest::digest(&SHA256, &whole);
+        let of_file = aws_lc_rs::digest::digest(&SHA256, &whole);
         let of_file = data_encoding::HEXLOWER.encode(of_file.as_ref());
         for cut in [0, 1, 500, 990, 1000, 1001, 1031, 1032] {
             let told = verify(&[&whole[..cut], &whole[cut..]]);
@@ -283,7 +283,7 @@ mod tests {
         damaged[3] ^= 1;
         assert!(verify(&[&damaged]).is_none());
         assert!(verify(&[]).is_none());
-        assert!(verify(&[ring::digest::digest(&SHA256, &[]).as_ref()]).is_none(), "no data");
+        assert!(verify(&[aws_lc_rs::digest::digest(&SHA256, &[]).as_ref()]).is_none(), "no data");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::io::{self, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use clap::Args;
 use muster_messages::operator::{
     AddImageArchiveRequest, ImagesReply, ImportImagesRequest, UploadImageChunkRequest,
@@ -13,7 +14,6 @@ use muster_messages::operator::{
 use muster_release::{ChunkHasher, MAX_SIZE, ReleaseManifest};
 use muster_types::kubernetes::IMPORT_TIMEOUT;
 use muster_types::limits::{MAX_IMAGE_ARCHIVE, MAX_IMAGE_CHUNK};
-use ring::digest::{Context, SHA256};
 
 use super::view::ImagesView;
 use crate::cli::answers::show_answers;

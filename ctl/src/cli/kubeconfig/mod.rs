@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use clap::{Args, ValueEnum};
 use data_encoding::{BASE64, HEXLOWER};
 use muster_kubernetes_objects::ExecCredential;
@@ -18,7 +19,6 @@ use muster_messages::operator::{KubeconfigReply, KubeconfigRequest};
 use muster_pki::leaf::KeyPair;
 use muster_types::UnixMillis;
 use muster_types::time::whole_millis;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -12,6 +12,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{Context, Digest, SHA256, digest};
 use data_encoding::HEXLOWER;
 use muster_files::{PRIVATE_MODE, PendingFile, WriteError};
 use muster_formation::birth;
@@ -22,7 +23,6 @@ use muster_state::RolesVersion;
 use muster_transport::endpoint::{DirectoryEntry, MemberDirectory};
 use muster_types::format::{self, NewerFormat, RecordError};
 use muster_types::{ClusterId, NodeId, NodeName, Role, Timeline};
-use ring::digest::{Context, Digest, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::convert;

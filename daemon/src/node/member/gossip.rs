@@ -96,7 +96,7 @@ fn remembered_peers(trust: &ClusterTrust) -> Vec<RememberedPeer> {
 /// Returns a random seed for gossip from the kernel.
 fn seed() -> [u8; 32] {
     let mut seed = [0; 32];
-    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut seed)
+    aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut seed)
         .expect("the kernel's random number generator works");
     seed
 }

@@ -9,11 +9,11 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest;
 use muster_config::{ConfigDocument, ConfigError, MAX_BYTES, NodeConfig};
 use muster_os::hardware::machine_ids;
 use muster_pki::token::{Token, TokenError};
 use muster_types::NodeName;
-use ring::digest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::name::NameSources;

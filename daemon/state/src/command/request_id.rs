@@ -1,6 +1,6 @@
 //! Ids of commands that take effect once.
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 /// 128 bits that all attempts of a command share.

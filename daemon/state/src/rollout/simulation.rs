@@ -6,8 +6,8 @@ use std::collections::{HashMap, VecDeque};
 use std::ops::Deref;
 use std::rc::Rc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_types::{DurationMillis, LogIndex, NodeId};
-use ring::digest::{SHA256, digest};
 
 use super::*;
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};

@@ -105,7 +105,7 @@ fn an_actor_evicts_only_its_own_entries() {
     let kept = entries_before(&replica, before);
     for number in 0..MAX_AUDIT_NODES + 10 {
         let mut admission = admit(5, Role::Worker);
-        let digest = ring::digest::digest(&ring::digest::SHA256, &number.to_be_bytes());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &number.to_be_bytes());
         admission.public_key = digest.as_ref().try_into().unwrap();
         admission.name = format!("worker-{number}").parse().unwrap();
         replica.done(Command::Admit(admission));

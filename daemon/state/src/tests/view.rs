@@ -181,7 +181,7 @@ fn a_thousand_members_and_a_full_audit_log_fit_into_a_megabyte() {
     let mut replica = four_nodes();
     for number in 0..1_000_u16 {
         let mut admission = admit(5, Role::Worker);
-        let digest = ring::digest::digest(&ring::digest::SHA256, &number.to_be_bytes());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &number.to_be_bytes());
         admission.public_key = digest.as_ref().try_into().unwrap();
         admission.name = format!("worker-{number}").parse().unwrap();
         replica.done(Command::Admit(admission));

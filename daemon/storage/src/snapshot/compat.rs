@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use crate::types::LeaderId;
 use crate::types::{LogId, Membership, SnapshotMeta};
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_compat::{check, with_new_fields_msgpack};
 use muster_state::ClusterState;
 use muster_state::feature_level::SUPPORTED;
 use muster_types::format::NewerFormat;
 use muster_types::{FeatureLevel, NodeId};
 use openraft::StoredMembership;
-use ring::digest::{SHA256, digest};
 
 use super::file;
 use super::store::SnapshotStore;

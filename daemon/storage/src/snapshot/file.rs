@@ -5,12 +5,12 @@
 use std::fs;
 use std::path::Path;
 
+use aws_lc_rs::digest::SHA256;
 use bytes::Bytes;
 use muster_files::PRIVATE_MODE;
 use muster_state::feature_level::SUPPORTED;
 use muster_types::FeatureLevel;
 use muster_types::format::NewerFormat;
-use ring::digest::SHA256;
 
 use crate::error::{StoreError, io_error};
 
@@ -88,7 +88,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotFile, StoreError> {
 }
 
 fn checksum(parts: &[&[u8]]) -> Vec<u8> {
-    let mut context = ring::digest::Context::new(&SHA256);
+    let mut context = aws_lc_rs::digest::Context::new(&SHA256);
     for part in parts {
         context.update(part);
     }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use crate::types::LeaderId;
 use crate::types::{LogId, SnapshotMeta};
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_state::ClusterState;
 use muster_types::NodeId;
 use openraft::StoredMembership;
-use ring::digest::{SHA256, digest};
 
 use super::store::SnapshotStore;
 use crate::codec;

@@ -9,10 +9,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_types::NodeId;
 use muster_types::format::NewerFormat;
 use muster_types::limits::MAX_NESTING;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::certificate::CertificateError;

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::{hkdf, hmac};
 use muster_pki::Zeroizing;
 use muster_pki::identity::IdentityKey;
 use quinn::{EndpointConfig, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
-use ring::{hkdf, hmac};
 
 /// Bytes in flight from an unauthenticated peer, over all its streams.
 const HELLO_WINDOW: u32 = 128 << 10;

@@ -222,7 +222,7 @@ async fn garbage_does_not_disturb() {
 
 /// Returns the first packet of a handshake that is never continued.
 fn first_packet(config: &quinn::ClientConfig, target: SocketAddr) -> Vec<u8> {
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &[1; 32]);
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &[1; 32]);
     let endpoint = quinn::EndpointConfig::new(Arc::new(key));
     let mut endpoint = quinn_proto::Endpoint::new(Arc::new(endpoint), None, true, None);
     let (_, mut connection) =

@@ -1,9 +1,9 @@
 //! The revisions of a release, from the labels of Helm's Secrets, and the step that follows from them.
 
+use aws_lc_rs::digest::SHA256;
 use data_encoding::HEXLOWER;
 use muster_kubernetes_objects::AnyObject;
 use muster_types::kubernetes::HelmChart;
-use ring::digest::SHA256;
 use serde_json::json;
 
 use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
@@ -42,7 +42,7 @@ pub(super) enum Step {
 /// Returns `None` for a release that is to be uninstalled.
 pub(super) fn digest(chart: &HelmChart) -> Option<String> {
     let asked = zeroize::Zeroizing::new(format!("{}\n{}", chart.source.as_ref()?, *chart.values));
-    Some(HEXLOWER.encode(&ring::digest::digest(&SHA256, asked.as_bytes()).as_ref()[..16]))
+    Some(HEXLOWER.encode(&aws_lc_rs::digest::digest(&SHA256, asked.as_bytes()).as_ref()[..16]))
 }
 
 fn secrets(chart: &HelmChart) -> String {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use muster_types::kubernetes::{ManifestObject, ObjectName};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// Kinds that are never deleted: their deletion deletes other objects, or the data of volumes.

@@ -3,12 +3,12 @@
 use std::io;
 use std::net::IpAddr;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_machine::netlink::{change, dump, get};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage};
-use ring::digest::{SHA256, digest};
 use rustix::io::Errno;
 
 use super::kernel::family_of;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
-use ring::digest::{SHA256, digest};
 
 /// Starts of the labels by which a blob refers to another blob, and to a layer in a snapshotter.
 const CONTENT_LABEL: &str = "containerd.io/gc.ref.content.";

@@ -8,11 +8,11 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::HEXLOWER;
 use muster_types::error::chain;
 use muster_types::kubernetes::CONTAINERD;
 use muster_types::text::{counted, sanitize};
-use ring::digest::{Context, SHA256};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};

@@ -8,12 +8,12 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::HEXLOWER;
 use muster_files::PRIVATE_MODE;
 use muster_types::kubernetes::IMPORT_TIMEOUT;
 use muster_types::kubernetes::kubelet_reserve;
 use muster_types::limits::{MAX_IMAGE_ARCHIVE, MAX_IMAGE_CHUNK};
-use ring::digest::{Context, SHA256};
 use rustix::fs::statvfs;
 
 use crate::host::failed;
@@ -209,7 +209,7 @@ fn check_room(size: u64, free: u64, total: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use ring::digest::digest;
+    use aws_lc_rs::digest::digest;
 
     use super::*;
 

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::maintenance_client_config;
 use muster_types::Role;
-use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 

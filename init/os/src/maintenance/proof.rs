@@ -1,10 +1,10 @@
 //! Proofs of a shared secret: an HMAC of the TLS session's exporter. A relay has two sessions, so it can pass none on.
 
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use muster_pki::operator::OperatorIdentity;
 use muster_types::Role;
-use ring::hmac;
-use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// Random bytes of a code. Anybody can get a proof to guess against, so 80 bits.
 const CODE_BYTES: usize = 10;

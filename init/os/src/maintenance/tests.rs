@@ -3,13 +3,13 @@ use std::sync::Arc;
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ECDSA, EcdsaKeyPair, KeyPair as _};
 use muster_pki::identity::IdentityKey;
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::tls::maintenance_server_config;
 use muster_types::Role;
 use proptest::prelude::*;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ECDSA, EcdsaKeyPair, KeyPair as _};
 
 use super::access::{Caller, DiskAccess, MachineAccess, OpenDisk};
 use super::client::{CallerSecrets, MaintenanceSession, Provenance};
@@ -145,8 +145,7 @@ fn the_key_of_one_machine_proves_no_other_machine_and_no_higher_role() {
 /// Returns a locked machine, and the secret in the envelope that its TPM would have made.
 fn locked(owner: &Arc<OperatorIdentity>) -> (SocketAddr, DiskSecret) {
     let key = EcdsaKeyPair::generate_pkcs8(&ECDSA, &SystemRandom::new()).unwrap();
-    let key =
-        Arc::new(EcdsaKeyPair::from_pkcs8(&ECDSA, key.as_ref(), &SystemRandom::new()).unwrap());
+    let key = Arc::new(EcdsaKeyPair::from_pkcs8(&ECDSA, key.as_ref()).unwrap());
     let secret = DiskSecret {
         passphrase: String::new(),
         machine_key: key.public_key().as_ref().to_vec(),

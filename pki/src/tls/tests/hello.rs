@@ -60,7 +60,7 @@ fn a_key_that_is_not_ed25519_is_refused() {
     let key = PrivateKey::generate(KeyAlgorithm::P256);
     let certificate = rcgen::CertificateParams::default().self_signed(&key.signer()).unwrap();
     let pkcs8 = rustls::pki_types::PrivatePkcs8KeyDer::from(key.pkcs8().to_vec());
-    let signing = rustls::crypto::ring::sign::any_ecdsa_type(&pkcs8.into()).unwrap();
+    let signing = rustls::crypto::aws_lc_rs::sign::any_ecdsa_type(&pkcs8.into()).unwrap();
     let own = Arc::new(CertifiedKey::new(vec![certificate.into()], signing));
     refused_by_server(handshake(hello_client_config(own), server.server()));
 }

@@ -40,8 +40,7 @@ fn an_operator_is_known_by_its_key_of_either_algorithm() {
 #[test]
 fn a_client_without_ed25519_is_served() {
     let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange: docs/limits.md")]
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let algorithms = &mut provider.signature_verification_algorithms;
     *algorithms = only(&[SignatureScheme::ECDSA_NISTP256_SHA256], algorithms);
     let mut client = ClientConfig::builder_with_provider(Arc::new(provider))

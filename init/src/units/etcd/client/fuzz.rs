@@ -1,9 +1,9 @@
 //! Fuzz targets of etcd's responses and snapshots. `muster_fuzz` defines a target.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use muster_fuzz::{FuzzVerdict, refused, target};
 use muster_types::etcd::EtcdMember;
 use prost::Message as _;
-use ring::digest::{SHA256, digest};
 
 use super::snapshot::{SnapshotDigest, SnapshotVerifier};
 use super::wire;

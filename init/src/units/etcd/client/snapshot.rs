@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use futures::stream::{BoxStream, StreamExt, TryStreamExt, unfold};
-use ring::digest::{Context, SHA256};
 use tokio::time::timeout;
 
 use super::error::EtcdCallError;
@@ -197,7 +197,7 @@ mod tests {
 
     fn snapshot() -> Vec<u8> {
         let mut bytes: Vec<u8> = (0..1024u32).map(|n| n.to_le_bytes()[0]).collect();
-        let hash = ring::digest::digest(&SHA256, &bytes);
+        let hash = aws_lc_rs::digest::digest(&SHA256, &bytes);
         bytes.extend_from_slice(hash.as_ref());
         bytes
     }

@@ -6,9 +6,9 @@ mod fuzz;
 use std::io;
 use std::net::SocketAddr;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::{BASE64, HEXLOWER};
 use muster_types::NodeName;
-use ring::digest::{SHA256, digest};
 use zeroize::Zeroizing;
 
 /// Largest request in bytes: etcd's has about 200.
