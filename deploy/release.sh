@@ -2,6 +2,7 @@
 # The files of a release, below dist/: the packages and Muster OS. Needs root. It runs deploy/package.sh in two clones
 # at different paths, and fails unless the results are equal and free of this machine's paths. deploy/os/build.sh then
 # builds Muster OS from the same programs. Nothing is built while tests/advisories.sh fails for that commit.
+# The raw disk is compressed with zstd, because GitHub takes no file of 2 GiB or more.
 #
 #   deploy/release.sh VERSION [REF [OPTION]...]
 #
@@ -87,6 +88,9 @@ for binary in "$bin"/muster{d,ctl,-init,-os,-initrd,-screen}; do
   ! grep -qaF -e "$work" -e "${CARGO_HOME:-$HOME/.cargo}" "$binary" || fail "${binary##*/} holds paths of this machine"
 done
 MUSTER_BIN=$bin step 'Muster OS' "$work/a/deploy/os/build.sh" "${os_options[@]}"
+step 'compress the raw disk' zstd --quiet -T0 -12 --rm "$work/a/dist"/muster-os-*.raw
+too_large=$(find "$work/a/dist" -type f -size +$((2 ** 31 - 1))c -printf ' %P')
+[[ ! $too_large ]] || fail "GitHub takes no file of 2 GiB or more:$too_large; build with fewer extensions"
 write_checksums "$work/a/dist" "$key" "$version"
 mv "$work/a/dist" "$dist"
 printf '\n%s: both builds are equal\n' "$dist"
