@@ -15,7 +15,7 @@ jobs:
       image: rust:1-bookworm
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: tests/advisories.sh
@@ -27,7 +27,7 @@ jobs:
       options: --privileged --init
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The tests build earlier releases from their commits.
           fetch-depth: 0
@@ -35,7 +35,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: tests/run.sh --all
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: reports
           path: target/reports

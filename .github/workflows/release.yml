@@ -16,7 +16,7 @@ jobs:
       options: --privileged --init
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -27,7 +27,7 @@ jobs:
         run: |
           printf 'untrusted comment: Muster\n%s\n' "${KEY:?set the variable RELEASE_PUBLIC_KEY}" >"$RUNNER_TEMP/release.key.pub"
       - run: deploy/release.sh "${GITHUB_REF_NAME#v}" "$GITHUB_REF_NAME" --kubernetes stable --key "$RUNNER_TEMP/release.key"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -37,7 +37,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
