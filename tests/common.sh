@@ -64,11 +64,14 @@ prepare_shells() { deploy/prerequisites.sh zsh fish; }
 
 prepare_monitoring() { deploy/prerequisites.sh prometheus rsyslog; }
 
-prepare_scanners() { deploy/prerequisites.sh nmap ngtcp2-client; }
+prepare_scanners() { deploy/prerequisites.sh nmap ngtcp2-client tshark; }
 
 prepare_newer_etcd() { deploy/components.sh target/etcd-3.5 --only etcd,etcdutl,etcdctl; }
 
 prepare_s3() { "${MUSTER_BIN:-target/debug}/musterctl" components fetch target/s3 --from tests/tools.yaml --only weed >/dev/null; }
+
+# With post-quantum keys, which Debian 13's lacks.
+prepare_age() { unpack_packages testing target/age age; }
 
 prepare_python_client() {
   deploy/prerequisites.sh python3-venv

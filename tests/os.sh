@@ -35,9 +35,10 @@ if [[ $# != 1 || " ${groups[os]} " != *" os-$1 "* ]]; then
 fi
 need_root
 MUSTER_BIN=$(realpath "${MUSTER_BIN:-target/debug}")
-export MUSTER_BIN PATH=$MUSTER_BIN:$PATH
+export MUSTER_BIN PATH=$MUSTER_BIN:$repository/target/age/usr/bin:$PATH
 deploy/prerequisites.sh qemu-system-x86 ovmf dnsmasq-base iproute2 socat jq xorriso etcd-client fdisk e2fsprogs swtpm \
-  binutils qemu-utils xz-utils zstd nftables cryptsetup-bin age efitools mtools python3-cryptography python3-importlib-resources cpio
+  binutils qemu-utils xz-utils zstd nftables cryptsetup-bin efitools mtools python3-cryptography python3-importlib-resources cpio
+prepare_age
 # shellcheck source=tests/os/images.sh
 . tests/os/images.sh
 images_of "$1"

@@ -32,7 +32,7 @@ tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients l
   "$(e2e kubernetes) - $(e2e kubernetes upgrade::)"
 tests kubernetes-upgrade serial 'lab two_minors' 'four nodes, from one Kubernetes minor to the next' \
   "$(e2e kubernetes upgrade::)"
-tests headlines serial 'lab kubernetes s3' 'a selection: failover, a chart, GitOps with healing, a backup to S3' \
+tests headlines serial 'lab kubernetes s3 age' 'a selection: failover, a chart, GitOps with healing, a backup to S3' \
   "$(e2e kubernetes failover::a_dead_machine_)" \
   "$(e2e kubernetes charts::a_directory_)" \
   "$(e2e kubernetes gitops::a_cluster_follows_)" \
@@ -89,7 +89,7 @@ tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, o
   "$(e2e disk old_states::)"
 tests formation shared 'lab' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"
 tests group shared 'lab newer_etcd versions' 'partitions, clocks, rollouts, mixed versions' "$(e2e group)"
-tests etcd shared 'lab newer_etcd s3' 'members, snapshots, restore, quorum loss' "$(e2e etcd) - $(e2e etcd large_member::)"
+tests etcd shared 'lab newer_etcd s3 age last_release' 'members, snapshots, restore, quorum loss' "$(e2e etcd) - $(e2e etcd large_member::)"
 tests disk shared 'lab' 'full, hung and damaged disks; power cuts' "$(e2e disk)"
 tests security shared 'lab scanners last_release' 'roles, audit, foreign peers, secrets' "$(e2e security) - $(e2e security floods::)"
 tests operating shared 'lab python_client monitoring host_runtime' 'configuration, metrics, releases, bad input, local clusters' "$(e2e operating)"

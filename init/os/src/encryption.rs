@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use muster_age::Recipients;
 use muster_boot::Digest;
 use muster_config::DEFAULT_STATE_DIR;
 use muster_files::PRIVATE_MODE;
@@ -13,7 +14,7 @@ use crate::hardware::DATA_PARTITION;
 use crate::image::{OsImage, running_pcr_key};
 use crate::luks::{self, Binding, Volume};
 use crate::paths::{CONFIG, RUN};
-use crate::recovery::{DiskSecret, check_keys, is_passphrase, new_passphrase};
+use crate::recovery::{DiskSecret, is_passphrase, new_passphrase};
 use crate::run::{names_in, read_text, reason, remove_file, run, write_file};
 use crate::secure_boot;
 use crate::stored::NAME;
@@ -104,7 +105,7 @@ fn refusal(is_wanted: bool, ability: Ability) -> Option<String> {
 
 /// Refuses a configuration with these recovery keys, unless the machine has or can get the encryption that it means.
 pub fn check(keys: &[String]) -> Result<()> {
-    check_keys(keys).context(FIELD)?;
+    Recipients::parse(keys).context(FIELD)?;
     let ability = if is_active() {
         Ability::Encrypted
     } else if running_pcr_key().is_none() {

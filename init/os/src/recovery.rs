@@ -2,16 +2,10 @@
 //! owner's recovery keys. It lies in the disk's header, so it needs no cluster. Whoever changes the machine's key in it
 //! loses the passphrase. Pure, apart from randomness.
 
-#![expect(deprecated, reason = "X25519 is the only kind of key that age before 1.3 has")]
-
-use std::io::{Read as _, Write as _};
-
-use age::secrecy::ExposeSecret as _;
-use age::x25519::{Identity, Recipient};
-use age::{Decryptor, Encryptor};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use data_encoding::{BASE64, HEXLOWER};
+use muster_age::{DecryptError, Recipients};
 use serde::{Deserialize, Serialize};
 
 const PASSPHRASE_BYTES: usize = 32;
@@ -45,61 +39,39 @@ pub(crate) fn is_passphrase(text: &[u8]) -> bool {
     HEXLOWER.decode(text).is_ok_and(|bytes| bytes.len() == PASSPHRASE_BYTES)
 }
 
-/// Returns a new recovery key as a file of `age-keygen`, and its public key.
-pub fn new_key() -> (String, String) {
-    let key = Identity::generate();
-    let public = key.to_public().to_string();
-    (format!("# public key: {public}\n{}\n", key.to_string().expose_secret()), public)
-}
-
-fn recipients(keys: &[String]) -> Result<Vec<Recipient>> {
-    let wrong = |key| anyhow!("the recovery key {key} is mistyped; copy it again");
-    keys.iter().map(|key| key.parse().map_err(|_| wrong(key))).collect()
-}
-
-/// Refuses public keys with a wrong checksum.
-pub fn check_keys(keys: &[String]) -> Result<()> {
-    recipients(keys).map(drop)
-}
-
 impl DiskSecret {
     /// Returns the envelope, in base64.
     pub(crate) fn wrap(&self, keys: &[String]) -> Result<String> {
-        let recipients = recipients(keys)?;
-        let all = recipients.iter().map(|one| -> &dyn age::Recipient { one });
-        let encryptor = Encryptor::with_recipients(all).context("cannot encrypt the passphrase")?;
-        let written = encryptor.wrap_output(Vec::new()).and_then(|mut writer| {
-            writer.write_all(&serde_json::to_vec(self)?)?;
-            writer.finish()
-        });
-        Ok(BASE64.encode(&written.context("cannot encrypt the passphrase")?))
+        let recipients = Recipients::parse(keys).context("cannot use the recovery keys")?;
+        let json = serde_json::to_vec(self).context("cannot encode the passphrase")?;
+        let encrypted = recipients.encrypt(&json).context("cannot encrypt the passphrase")?;
+        Ok(BASE64.encode(&encrypted))
     }
 
     /// Opens an envelope with any private key in a file.
     pub fn unwrap_with(envelope: &str, key_file: &str) -> Result<Self> {
-        let lines = key_file.lines();
-        let keys: Vec<Identity> = lines.filter_map(|line| line.trim().parse().ok()).collect();
-        if keys.is_empty() {
-            bail!("the file has no line that begins with AGE-SECRET-KEY-1");
-        }
         let damaged = || anyhow!("the disk's header is damaged");
         let bytes = BASE64.decode(envelope.as_bytes()).map_err(|_| damaged())?;
-        let decryptor = Decryptor::new_buffered(&bytes[..]).map_err(|_| damaged())?;
-        let opened = decryptor.decrypt(keys.iter().map(|key| -> &dyn age::Identity { key }));
-        let mut reader = opened.map_err(|_| anyhow!("it is no recovery key of this disk"))?;
         let mut json = Vec::new();
-        reader.read_to_end(&mut json).map_err(|_| damaged())?;
+        muster_age::decrypt(&bytes[..], key_file, &mut json).map_err(|error| match error {
+            DecryptError::NoKey => anyhow!(error),
+            DecryptError::OtherKeys => anyhow!("it is no recovery key of this disk"),
+            DecryptError::Data(_) => damaged(),
+        })?;
         serde_json::from_slice(&json).map_err(|_| damaged())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use muster_age::generate_key;
+    use muster_config::MAX_POST_QUANTUM_RECOVERY_KEYS;
+
     use super::*;
 
     #[test]
     fn only_its_keys_open_an_envelope_and_a_change_spoils_it() {
-        let [first, second, other] = [(); 3].map(|()| new_key());
+        let [first, second, other] = [(); 3].map(|()| generate_key());
         let secret = DiskSecret {
             passphrase: new_passphrase(),
             machine_key: vec![4, 1, 2],
@@ -114,7 +86,7 @@ mod tests {
         *changed.iter_mut().nth_back(20).unwrap() ^= 1;
         for (envelope, file, problem) in [
             (&envelope, &other.0, "no recovery key of this disk"),
-            (&envelope, &second.1, "AGE-SECRET-KEY-1"),
+            (&envelope, &second.1, "AGE-SECRET-KEY-"),
             (&BASE64.encode(&changed), &first.0, "damaged"),
         ] {
             assert!(
@@ -126,6 +98,22 @@ mod tests {
             format!("{:#}", secret.wrap(&[format!("age1{}", "q".repeat(58))]).unwrap_err())
                 .contains("mistyped")
         );
+    }
+
+    #[test]
+    fn the_largest_envelope_leaves_room_for_two_seals_in_a_header() {
+        // Of the JSON in a LUKS2 header: its size, three key slots with the rest, and a seal by a TPM that has only RSA.
+        const AREA: usize = 12 << 10;
+        const SLOTS: usize = 1400;
+        const SEAL: usize = 1750;
+        let keys = [(); MAX_POST_QUANTUM_RECOVERY_KEYS].map(|()| generate_key().1);
+        let secret = DiskSecret {
+            passphrase: new_passphrase(),
+            machine_key: vec![255; 65],
+            node: "n".repeat(63),
+        };
+        let envelope = secret.wrap(&keys).unwrap();
+        assert!(envelope.len() + SLOTS + 2 * SEAL < AREA, "{}", envelope.len());
     }
 
     #[test]

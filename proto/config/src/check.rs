@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::age_keys::abbreviated;
 use super::field::{Content, FieldDefinition, Patchability};
 use super::fields::{CLUSTER_CONFIG, NODE_FILE};
 use super::kind::{AnyKind, Form};
@@ -124,7 +125,8 @@ impl Checker<'_> {
                     };
                     checker.scalar(item, of, path);
                     if is_set && matches!(item.value, Value::Leaf(_)) && seen.contains(&text) {
-                        checker.problems.add(item.line, path, format!("lists {text} twice"));
+                        let shown = abbreviated(&text);
+                        checker.problems.add(item.line, path, format!("lists {shown} twice"));
                     }
                     seen.insert(text);
                 });

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
+use super::age_keys::{POST_QUANTUM_KEYS, has_post_quantum};
 use super::api_access::ApiAccess;
 use super::blanks;
 use super::charts;
@@ -281,6 +282,7 @@ impl ClusterConfig {
         let least =
             if objects.any(|one| one.has_newer_form()) { ManifestObject::LEVEL } else { least };
         let least = if self.needs_merging { least.max(MERGED_LISTS) } else { least };
+        let least = if has_post_quantum(&self.base) { least.max(POST_QUANTUM_KEYS) } else { least };
         patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(least, Ord::max)
     }
 

@@ -5,6 +5,7 @@ mod role_patches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::age_keys::has_post_quantum;
 use super::blanks;
 use super::check::{self, CheckToken};
 use super::effective::NodeConfig;
@@ -170,6 +171,12 @@ impl ConfigDocument {
     pub fn on_machine(mut self, ids: &[String]) -> Self {
         self.patches.machine = ids.to_vec();
         self
+    }
+
+    /// Returns true if it gives any machine a recovery key that a release below [`crate::POST_QUANTUM_KEYS`] cannot read.
+    pub fn has_post_quantum_keys(&self) -> bool {
+        let patches = self.patches.all().map(|patch| &patch.change);
+        patches.chain([&self.base]).any(has_post_quantum)
     }
 
     /// Returns the document as a member with this role reads it, whatever `machine.type` says.

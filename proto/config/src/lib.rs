@@ -6,6 +6,7 @@
 //!
 //! The tables in `fields` have one entry per field. Everything else follows from it.
 
+mod age_keys;
 mod api_access;
 mod blanks;
 mod bucket_values;
@@ -78,6 +79,9 @@ mod worker_settings;
 mod workers;
 mod write;
 
+pub use age_keys::{
+    MAX_POST_QUANTUM_RECOVERY_KEYS, POST_QUANTUM_KEYS, check_one_kind, parse_age_key,
+};
 pub use api_access::{ApiAccess, FloatingAddresses};
 pub use blanks::{BLANK_VALUE, blanks};
 pub use bucket_values::BucketPath;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::SecretText;
+use super::age_keys::abbreviated;
 use super::bucket_values::BucketPath;
 use super::fields::snapshot_store::{
     S3_CA, S3_ENDPOINT, S3_KEY_ID, S3_RECIPIENTS, S3_REGION, S3_RETENTION, S3_SECRET, S3_URL,
@@ -55,6 +56,7 @@ impl SnapshotStore {
         let exposed = |text: &SecretText| text.expose().to_owned();
         let retention =
             self.retention_days.map_or_else(|| "off".to_owned(), |days| format!("{days}d"));
+        let recipients: Vec<_> = self.recipients.iter().map(|key| abbreviated(key)).collect();
         let all = [
             (S3_URL.path(), Some(self.path.to_string())),
             (S3_ENDPOINT.path(), endpoint.clone()),
@@ -62,7 +64,7 @@ impl SnapshotStore {
             (S3_KEY_ID.path(), Some(exposed(key_id))),
             (S3_SECRET.path(), Some(exposed(secret))),
             (S3_CA.path(), authorities.as_ref().map(exposed)),
-            (S3_RECIPIENTS.path(), Some(self.recipients.join("\n"))),
+            (S3_RECIPIENTS.path(), Some(recipients.join("\n"))),
             (S3_RETENTION.path(), Some(retention)),
         ];
         all.into_iter().filter_map(|(path, text)| Some((path.to_owned(), text?))).collect()

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use futures::StreamExt as _;
+use muster_age::{Recipients, RecipientsError};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::Member;
 use muster_types::error::chain;
@@ -13,7 +14,6 @@ use muster_types::text::counted;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::age::{Recipient, encrypt, recipient};
 use super::archive::Archive;
 use super::capture::{CapturedOutput, CommandRunner};
 use super::contents::{CLUSTER, Item, NODE, SUMMARY, clean, read_me};
@@ -35,14 +35,25 @@ const TIME_LIMIT: Duration = Duration::from_mins(1);
 #[command(after_help = "Examples:\n  \
     musterctl debug bundle\n  \
     musterctl debug bundle case-42.tar.gz\n  \
-    musterctl debug bundle --recipient age1… --recipient age1…     only they can read it")]
+    musterctl debug bundle --recipient age1pq1… --recipient age1pq1…     only they can read it")]
 pub(crate) struct Bundle {
     /// Path of the new file [default: muster-CLUSTER-TIME.tar.gz]
     #[arg(value_name = "FILE", value_parser = parse::path)]
     file: Option<PathBuf>,
-    /// Encrypt it with age for this public key; may be repeated
-    #[arg(long = "recipient", value_name = "AGE_KEY", value_parser = recipient)]
-    recipients: Vec<Recipient>,
+    /// Encrypt it with age for this public key; may be repeated, with keys that are all post-quantum or all X25519
+    // No `value_parser`: clap's message would repeat the whole key.
+    #[arg(long = "recipient", value_name = "AGE_KEY")]
+    recipients: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--recipient: {0}")]
+struct WrongRecipients(RecipientsError);
+
+impl CommandError for WrongRecipients {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
 }
 
 impl Bundle {
@@ -52,6 +63,7 @@ impl Bundle {
         out: &mut Printer<'_>,
         run: CommandRunner,
     ) -> Result<(), CommandFailure> {
+        let recipients = Recipients::parse(&self.recipients).map_err(WrongRecipients)?;
         let time = now();
         let cluster = api.context().description.cluster_name.clone();
         let seconds = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |past| past.as_secs());
@@ -74,7 +86,7 @@ impl Bundle {
         archive.add("README.txt", &read_me(&cluster, &at, &missing))?;
         let mut bytes = archive.finish()?;
         if !self.recipients.is_empty() {
-            bytes = encrypt(&self.recipients, &bytes)?;
+            bytes = recipients.encrypt(&bytes)?;
         }
         pending.write(&bytes)?;
         pending.commit()?;

@@ -1,6 +1,5 @@
 //! `debug`: what is needed to judge a cluster that does not work.
 
-mod age;
 mod archive;
 mod bundle;
 mod capture;

@@ -2,8 +2,10 @@
 
 use std::env;
 use std::fs::File;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
+use muster_age::DecryptError;
 use muster_backup::{Bucket, BucketError, SEALED_SUFFIX, StoredSnapshot};
 use muster_config::{BucketAccess, BucketPath, SecretText};
 use tempfile::NamedTempFile;
@@ -39,7 +41,7 @@ enum SourceError {
     #[error("there are snapshots of several clusters; these are the newest\n  {}\ntry: one of these URLs", .0.join("\n  "))]
     Several(Vec<String>),
     #[error("cannot decrypt {}: {}; nothing was changed\ntry: the key of another recipient", .0.display(), .1)]
-    Decrypt(PathBuf, std::io::Error),
+    Decrypt(PathBuf, DecryptError),
     #[error("cannot write a temporary file: {0}\ntry: another directory in TMPDIR")]
     Temporary(#[from] std::io::Error),
 }
@@ -85,7 +87,10 @@ pub(super) async fn fetch(
     let Some(identities) = identities else { return Ok(copy) };
     let plain = NamedTempFile::new().map_err(SourceError::from)?;
     File::open(copy.as_ref().map_or(path, NamedTempFile::path))
-        .and_then(|sealed| muster_backup::decrypt(sealed, &identities, plain.as_file()))
+        .map_err(DecryptError::from)
+        .and_then(|sealed| {
+            muster_age::decrypt(BufReader::new(sealed), &identities, plain.as_file())
+        })
         .map_err(|error| SourceError::Decrypt(path.to_owned(), error))?;
     Ok(Some(plain))
 }

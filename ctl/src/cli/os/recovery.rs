@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_age::generate_key;
 use muster_os::maintenance::client::MaintenanceSession;
 use muster_os::maintenance::messages::MaintenanceAction;
-use muster_os::recovery::new_key;
 use muster_pki::operator::OperatorIdentity;
 use muster_types::text::sanitize;
 use serde::Serialize;
@@ -24,7 +24,7 @@ use crate::output::{Printer, Render};
 
 /// Adds encryption to a new `node.yaml`. Returns the file of its new recovery key.
 pub(crate) fn add_encryption(node_file: &mut Zeroizing<String>) -> Zeroizing<String> {
-    let (private, public) = new_key();
+    let (private, public) = generate_key();
     let section = format!(
         "\nmachine:\n  # Muster OS encrypts its disk. If the TPM refuses, {RECOVERY_KEY} unlocks it.\n  \
          systemDiskEncryption:\n    recoveryKeys: [{public}]\n"
@@ -33,7 +33,7 @@ pub(crate) fn add_encryption(node_file: &mut Zeroizing<String>) -> Zeroizing<Str
     private.into()
 }
 
-/// Make a recovery key for machine.systemDiskEncryption, and print its public key; `age-keygen` makes the same
+/// Make a post-quantum recovery key for machine.systemDiskEncryption, and print its public key; `age-keygen -pq` makes the same
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl os recovery-key recovery.key")]
 pub(crate) struct NewRecoveryKey {
@@ -65,7 +65,7 @@ impl Render for WrittenKey {
 
 impl NewRecoveryKey {
     pub(super) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let (private, public_key) = new_key();
+        let (private, public_key) = generate_key();
         files::create_all(&[(self.file.clone(), Zeroizing::new(private).as_bytes())])?;
         Ok(out.show(&WrittenKey { file: self.file, public_key })?)
     }

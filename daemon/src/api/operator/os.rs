@@ -1,7 +1,9 @@
 //! The operator call that replaces the `node.yaml` of Muster OS.
 
 use futures::TryStreamExt as _;
-use muster_config::{ConfigDocument, MAX_BYTES, changed_owner_field, for_workers};
+use muster_config::{
+    ConfigDocument, MAX_BYTES, POST_QUANTUM_KEYS, changed_owner_field, for_workers,
+};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_os::paths::CONFIG;
 use muster_os::stored::NODE_FILE;
@@ -23,6 +25,16 @@ impl OperatorContext {
     ) -> Result<wire::ReplaceNodeFileReply, Status> {
         let (node, call) = (self.target(caller)?, OperatorMethod::ReplaceNodeFile);
         let state = self.group.state();
+        // Until then the node may return to an image that could not read its file. The node itself reports any mistake.
+        if state.feature_level() < POST_QUANTUM_KEYS
+            && ConfigDocument::parse_without_token(&request.text)
+                .is_ok_and(|document| document.has_post_quantum_keys())
+        {
+            return Err(Status::failed_precondition(
+                "machine.systemDiskEncryption.recoveryKeys has a post-quantum key, which the release before cannot \
+                 read after a rollback; run `musterctl upgrade finish` first",
+            ));
+        }
         if !state.is_control_plane(&node) {
             // A file with a mistake may have its secrets anywhere.
             ConfigDocument::parse_without_token(&request.text)

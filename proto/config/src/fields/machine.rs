@@ -122,7 +122,8 @@ table! {
         .patchable(ByMachine("a disk is encrypted before its node has a name; select by `mac` or `uuid` alone"))
         .disturbs(ChangeImpact::Nothing)
         .doc("Encrypts the configuration and the state on Muster OS. Each of these age keys can unlock them if the TPM refuses.")
-        .note("It needs a TPM 2.0 and a signed image, and must be in a machine's first configuration. Another system refuses it.");
+        .note("It needs a TPM 2.0 and a signed image, and must be in a machine's first configuration. Another system refuses it. \
+               The keys are all post-quantum, at most three, or all X25519.");
 
     STATE_DIR: PathBuf =
         Field::with_default("machine.stateDir", &kind::PATH, DEFAULT_STATE_DIR)

@@ -65,7 +65,8 @@ table! {
         .level(LEVEL)
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
-        .doc("Public keys of age. Each of their private keys decrypts a snapshot.");
+        .doc("Public keys of age. Each of their private keys decrypts a snapshot.")
+        .note("They are all post-quantum, which needs feature level 7, or all X25519.");
 
     S3_RETENTION: Option<u16> = Field::with_default("cluster.etcd.snapshots.s3.retention", &DAYS, "30d")
         .level(LEVEL)

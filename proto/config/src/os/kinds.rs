@@ -9,7 +9,7 @@ use muster_types::text::quoted;
 
 use super::selectors::{parse_size, size_matches};
 use crate::kind::Kind;
-use crate::value;
+use crate::{age_keys, value};
 
 /// Bytes of a value. Arguments of the kernel have 2,048 in all.
 const MAX_TEXT: usize = 1024;
@@ -80,15 +80,8 @@ pub(crate) static EXTENSION: Kind<String> =
         is_valid.then(|| text.to_owned()).ok_or_else(wrong)
     });
 
-/// The private key is an easy mistake, so no message repeats the value.
 pub(crate) static AGE_RECIPIENT: Kind<String> =
-    Kind::text(["public key", "public keys"], "^age1[02-9ac-hj-np-z]{58}$", |text| {
-        let is_digit = |b: u8| b"023456789acdefghjklmnpqrstuvwxyz".contains(&b);
-        let digits = text.strip_prefix("age1").filter(|rest| rest.len() == 58);
-        let wrong = || "must be a public key of age, which begins with age1".to_owned();
-        let is_valid = digits.is_some_and(|digits| digits.bytes().all(is_digit));
-        is_valid.then(|| text.to_owned()).ok_or_else(wrong)
-    });
+    Kind::text(["public key", "public keys"], age_keys::PATTERN, age_keys::parse_age_key);
 
 pub(crate) static CIDR: Kind<String> =
     Kind::text(["address/prefix", "addresses with prefix"], "^[0-9A-Fa-f:.]+/[0-9]+$", |text| {
