@@ -59,7 +59,7 @@ fn asks_for_json(words: &[OsString]) -> bool {
 
 /// Writes an error to standard error.
 fn fail(message: &str, code: cli::ExitCode, is_json: bool) -> ExitCode {
-    let (message, code) = (output::redact_tokens(&sanitize_lines(message)), code as u8);
+    let (message, code) = (output::redact_secrets(&sanitize_lines(message)), code as u8);
     let line = if is_json {
         serde_json::json!({"error": message, "exitCode": code}).to_string()
     } else {
@@ -69,10 +69,10 @@ fn fail(message: &str, code: cli::ExitCode, is_json: bool) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Exits as clap does. clap repeats the arguments, so the secret of a token is redacted.
+/// Exits as clap does. clap repeats the arguments, so secrets are redacted.
 fn exit_with_usage_error(error: &clap::Error) -> ! {
     let message = error.to_string();
-    let redacted = output::redact_tokens(&message);
+    let redacted = output::redact_secrets(&message);
     if redacted == message {
         error.exit();
     }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use terminal_size::{Height, Width, terminal_size_of};
 
 pub(crate) use self::progress::ProgressDisplay;
-pub(crate) use self::redact::redact_tokens;
+pub(crate) use self::redact::redact_secrets;
 pub(crate) use self::size::format_size;
 pub(crate) use self::table::{non_empty, or_dash, shell_word, table, unanswered, wide_table};
 

@@ -1,12 +1,42 @@
-//! Removes secrets from text for people. Knows only the form of a token, not whether it is valid.
+//! Removes secrets from text for people. Knows only the form of a token or a key of age, not whether it is valid.
 
 /// Number of characters after a dot that count as a token's secret. It has 38, but some may be
 /// lost.
 const MIN_SECRET_LEN: usize = 32;
 
+const PRIVATE_AGE_KEY: &str = "AGE-SECRET-KEY-";
+
+/// A post-quantum public key of age is no secret, but has 1,959 characters.
+const LONG_AGE_KEY: &str = "age1pq1";
+const SHOWN_OF_LONG_KEY: usize = 16;
+
+/// Removes the secrets of tokens and the keys of age that were given as some other argument.
+pub(crate) fn redact_secrets(text: &str) -> String {
+    redact_tokens(&redact_age_keys(text))
+}
+
+fn redact_age_keys(text: &str) -> String {
+    let ends = |c: char| !c.is_ascii_alphanumeric() && c != '-';
+    let mut shown = String::new();
+    for piece in text.split_inclusive(ends) {
+        let (word, rest) = piece.split_at(piece.find(ends).unwrap_or(piece.len()));
+        let kept = match word.find(PRIVATE_AGE_KEY) {
+            Some(start) => start + PRIVATE_AGE_KEY.len(),
+            None if word.starts_with(LONG_AGE_KEY) => word.len().min(SHOWN_OF_LONG_KEY),
+            None => word.len(),
+        };
+        shown.push_str(&word[..kept]);
+        if kept < word.len() {
+            shown.push('…');
+        }
+        shown.push_str(rest);
+    }
+    shown
+}
+
 /// Removes the secret of a token that was given as some other argument. A truncated repetition of
 /// the secret is removed too.
-pub(crate) fn redact_tokens(text: &str) -> String {
+fn redact_tokens(text: &str) -> String {
     let ends = |c: char| c.is_whitespace() || "'\"`,;:/)".contains(c);
     let split = |piece: &str| piece.find(ends).unwrap_or(piece.len());
     let words = text.split('.').skip(1).map(|piece| &piece[..split(piece)]);
@@ -26,6 +56,18 @@ pub(crate) fn redact_tokens(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_shows_no_private_key_of_age_and_only_the_start_of_a_long_public_one() {
+        let (key_file, public) = muster_age::generate_key();
+        let expected = format!("read '# public key: {}…\nAGE-SECRET-KEY-…\n'", &public[..16]);
+        assert_eq!(redact_secrets(&format!("read '{key_file}'")), expected);
+        for same in
+            [&expected, "begins with AGE-SECRET-KEY-; or age1pq1…", "age1ql3z7hjy54pw3hyww5"]
+        {
+            assert_eq!(redact_secrets(same), same);
+        }
+    }
 
     #[test]
     fn an_error_does_not_show_the_secret_of_a_token() {

@@ -39,13 +39,39 @@ fn a_bundle_has_what_answers_and_names_what_does_not() {
 
     let again = user.run_at(&[node.address], &bundle);
     assert!(again.failure(1).contains("case.tar.gz already exists"), "{again:?}");
-    let wrong = user.run(&["debug", "bundle", "--recipient", "age1x"]);
+    let wrong = user.run_at(&[node.address], &["debug", "bundle", "--recipient", "age1x"]);
     assert!(wrong.failure(2).contains("is not a public key of age"), "{wrong:?}");
     let encrypted = ["debug", "bundle", "--recipient"];
     let key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     let output = user.run_at(&[node.address], &[&encrypted[..], &[key]].concat());
     assert!(output.err.contains(".tar.gz.age ("), "{output:?}");
     assert!(output.err.contains("the result is incomplete: "), "{output:?}");
+}
+
+#[test]
+fn wrong_keys_of_age_are_refused_and_not_repeated() {
+    let user = TestUser::new();
+    let node = MockNode::start(&user.init());
+    let (key_file, public) = muster_age::generate_key();
+    let private = key_file.lines().last().unwrap();
+    let old = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+    for (line, code, expected) in [
+        (format!("debug bundle --recipient {private}"), 2, "--recipient: key 1 is a private key"),
+        (format!("debug bundle --recipient {}", &public[..1900]), 2, "has 1900 characters"),
+        (
+            format!("debug bundle --recipient {old} --recipient {public}"),
+            2,
+            "post-quantum keys (key 2) and X25519 keys (key 1)",
+        ),
+        (format!("debug bundle out.age {private}"), 2, "unexpected argument"),
+        (format!("etcd restore backup.age --identity {private}"), 1, "AGE-SECRET-KEY-…"),
+        (format!("etcd restore backup.age --identity {public}"), 1, "age1pq1"),
+    ] {
+        let output = user.run_at(&[node.address], &line.split(' ').collect::<Vec<_>>());
+        let message = output.failure(code);
+        assert!(message.contains(expected), "{message}");
+        assert!(message.len() < 500 && !message.contains(&private[20..40]), "{message}");
+    }
 }
 
 /// Regression: without a majority, the calls that need a leader used all the time.

@@ -1,6 +1,6 @@
 //! The files of a bundle: each is the output of a command of this program.
 
-use crate::output::{OutputFormat, redact_tokens};
+use crate::output::{OutputFormat, redact_secrets};
 
 /// A file of the bundle.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +77,7 @@ const KERNEL_PARAMETERS: &str = "ommand line:";
 pub(super) fn clean(text: &str) -> String {
     let line = |line: &str| match line.find(KERNEL_PARAMETERS) {
         Some(at) => format!("{} left out\n", &line[..at + KERNEL_PARAMETERS.len()]),
-        None => redact_tokens(line),
+        None => redact_secrets(line),
     };
     text.split_inclusive('\n').map(line).collect()
 }
