@@ -221,7 +221,7 @@ impl Inventory {
             .iter()
             .filter(|node| node.etcd_problem.is_some() && plan.etcd_source.is_some());
         let unreadable = unreadable.map(|node| {
-            format!("Discard the etcd of {}. Its log cannot be read, and may be newer.", node.name)
+            format!("Discard the etcd of {}. Its data cannot be read, and may be newer.", node.name)
         });
         let rollout = plan.pauses_rollout.then(|| "Pause the running rollout.".to_owned());
         let etcd = etcd.chain(unreadable).chain(plan.revision_step().map(str::to_owned));

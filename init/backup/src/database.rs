@@ -31,6 +31,10 @@ pub(crate) const OF_CLUSTER: [&str; 3] = [MEMBERS, "members_removed", "alarm"];
 /// The keys in [`META`] with the revision of the last compaction.
 const COMPACTED: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 
+/// The keys in [`META`] with the index and the term of the last applied entry of the log.
+const APPLIED_INDEX: &[u8] = b"consistent_index";
+const APPLIED_TERM: &[u8] = b"term";
+
 /// Bytes of an encoded revision. That of a deletion has one more.
 const REVISION_LENGTH: usize = 17;
 
@@ -60,6 +64,13 @@ pub struct BackupContents {
     pub peer_urls: Vec<String>,
     /// For each key that encrypts objects of Kubernetes, the shortest encrypted value.
     pub encrypted_samples: Vec<Vec<u8>>,
+}
+
+/// The last entry of etcd's log that a database has. A number that it does not store is 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppliedEntry {
+    pub term: u64,
+    pub index: u64,
 }
 
 /// Reads and checks the whole database.
@@ -130,6 +141,29 @@ fn decode_revision(bytes: &[u8]) -> Result<i64, BackupError> {
 /// Reads the revision of a database file. May fail while etcd writes it.
 pub fn read_revision(database: &Path) -> Result<i64, BackupError> {
     revision(&BoltFile::open(&File::open(database)?)?)
+}
+
+/// Reads the last applied entry of a database file. May fail while etcd writes it.
+pub fn read_applied(database: &Path) -> Result<AppliedEntry, BackupError> {
+    let meta = BoltFile::open(&File::open(database)?)?.entries(META)?;
+    let number = |key: &[u8]| {
+        let Some(value) = meta.get(key) else { return Ok(0) };
+        let bytes = value.as_slice().try_into();
+        bytes.map(u64::from_be_bytes).map_err(|_| Corrupt("its place in the log is invalid"))
+    };
+    Ok(AppliedEntry { term: number(APPLIED_TERM)?, index: number(APPLIED_INDEX)? })
+}
+
+/// Prepares a stopped etcd's database for a new log: it keeps its keys and leases, but has applied no entry, and has
+/// no members and no alarms. Atomic and idempotent.
+pub fn forget_cluster(database: &Path) -> Result<(), BackupError> {
+    let file = OpenOptions::new().read(true).write(true).open(database)?;
+    let bolt = BoltFile::open(&file)?;
+    let mut meta = bolt.entries(META)?;
+    meta.insert(APPLIED_INDEX.to_vec(), 0_u64.to_be_bytes().to_vec());
+    let mut buckets = vec![(META, meta)];
+    buckets.extend(OF_CLUSTER.map(|name| (name, BucketEntries::new())));
+    bolt.replace(&buckets)
 }
 
 /// Raises the revision of a stopped etcd's database to at least `wanted`, and marks all before it as compacted.

@@ -14,7 +14,10 @@ mod unpack;
 
 pub use backup::{EtcdBackup, copy_with_checksum};
 pub use bucket::{Bucket, BucketError, SEALED_SUFFIX, StoredSnapshot, expired};
-pub use database::{BackupContents, REVISION_STEP, raise_revision, read_revision};
+pub use database::{
+    AppliedEntry, BackupContents, REVISION_STEP, forget_cluster, raise_revision, read_applied,
+    read_revision,
+};
 pub use error::BackupError;
-pub use sealed::{decrypt, seal};
+pub use sealed::seal;
 pub use secrets::{MissingSecretsKey, check_secrets};

@@ -9,7 +9,10 @@ use crypto_secretbox::XSalsa20Poly1305;
 use crypto_secretbox::aead::{Aead as _, KeyInit as _};
 use muster_fuzz::{FuzzVerdict, refused, target};
 
-use crate::{BackupError, EtcdBackup, check_secrets, raise_revision, read_revision};
+use crate::{
+    BackupError, EtcdBackup, check_secrets, forget_cluster, raise_revision, read_applied,
+    read_revision,
+};
 
 const PACKED: [&str; 5] =
     ["snapshot.gz", "snapshot.zst", "snapshot.pzstd", "snapshot.zip", "data-dir.tar.gz"];
@@ -146,6 +149,17 @@ fn a_revision_only_rises_and_the_keys_stay() {
 }
 
 #[test]
+fn a_database_forgets_its_cluster_and_keeps_its_keys() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, database()).unwrap();
+    assert!(read_applied(file.path()).unwrap().index >= 44);
+    forget_cluster(file.path()).unwrap();
+    assert_eq!(read_applied(file.path()).unwrap().index, 0);
+    let contents = open(&fs::read(&file).unwrap()).unwrap().contents;
+    assert_eq!((contents.revision, contents.keys, contents.peer_urls.len()), (44, 41, 0));
+}
+
+#[test]
 fn secrets_need_the_key_under_its_stored_name() {
     let (key, nonce) = ([1; 32], [2; 24]);
     let sealed = XSalsa20Poly1305::new(&key.into()).encrypt(&nonce.into(), &b"text"[..]).unwrap();
@@ -176,6 +190,6 @@ fn etcd_database() {
         };
         backup.write_snapshot(file.path(), Some(1000)).unwrap();
         assert_eq!(open(&fs::read(&file).unwrap()).unwrap().contents.keys, backup.contents.keys);
-        FuzzVerdict::Accepted
+        read_applied(file.path()).map_or_else(refused, |_| FuzzVerdict::Accepted)
     });
 }

@@ -41,7 +41,7 @@ fn until_kept(cluster: &LabCluster, names: &[&str], value: &str) -> Result<()> {
     })
 }
 
-fn revision(cluster: &LabCluster) -> Result<i64> {
+pub(super) fn revision(cluster: &LabCluster) -> Result<i64> {
     let reply = eventually("a read", || cluster.etcdctl(&["get", "kept", "-w", "json"])?.json())?;
     reply["header"]["revision"].as_i64().context("no revision")
 }
@@ -51,7 +51,7 @@ fn restore(cluster: &LabCluster, arguments: &str) -> Result<Value> {
 }
 
 /// Checks that each member ends the watch of a client that has seen this revision.
-fn ensure_watches_end(cluster: &LabCluster, names: &[&str], seen: i64) -> Result<()> {
+pub(super) fn ensure_watches_end(cluster: &LabCluster, names: &[&str], seen: i64) -> Result<()> {
     let now = revision(cluster)?;
     ensure!(now > seen, "the revision went from {seen} to {now}");
     for name in names {

@@ -5,6 +5,7 @@ mod audited;
 mod bucket;
 mod conditions;
 mod confirmations;
+mod database_ahead;
 mod differing_data;
 mod hints;
 mod large_member;

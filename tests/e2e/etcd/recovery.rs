@@ -16,7 +16,7 @@ use crate::restore::kept_on;
 const TWO_ROUNDS: Duration = Duration::from_secs(14);
 
 /// Waits until the cluster is healthy with exactly these voters of etcd.
-fn until_voters(cluster: &LabCluster, voters: &[&str]) -> Result<()> {
+pub(super) fn until_voters(cluster: &LabCluster, voters: &[&str]) -> Result<()> {
     eventually("the voters of etcd", || {
         let listed = cluster.ctl_at(voters[0], &["etcd", "members", "-o", "json"])?.json()?;
         let members = listed["members"].as_array().context("members")?;
@@ -28,12 +28,12 @@ fn until_voters(cluster: &LabCluster, voters: &[&str]) -> Result<()> {
 }
 
 /// Writes the key `kept`, and waits until this node's etcd has it.
-fn keep(cluster: &LabCluster, name: &str, value: &str) -> Result<()> {
+pub(super) fn keep(cluster: &LabCluster, name: &str, value: &str) -> Result<()> {
     cluster.etcd_put("kept", value)?;
     until_kept(cluster, name, value)
 }
 
-fn until_kept(cluster: &LabCluster, name: &str, value: &str) -> Result<()> {
+pub(super) fn until_kept(cluster: &LabCluster, name: &str, value: &str) -> Result<()> {
     eventually("the value", || {
         let found = kept_on(cluster, name)?;
         ensure!(found == value, "{name} has {found}");

@@ -9,7 +9,7 @@ use muster_types::error::chain;
 use muster_types::etcd::EtcdGeneration;
 use muster_types::time::whole_millis;
 use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
-use muster_units::units::etcd::{self, WalEnd};
+use muster_units::units::etcd::{self, DataEnd};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -103,12 +103,10 @@ impl NodeCalls {
     }
 }
 
-/// Reads the end of the log of this generation; `None` if it has no data. Blocks.
+/// Reads the end of the data of this generation; `None` if it has none. Blocks.
 fn etcd_log(dir: &EtcdDir, generation: EtcdGeneration) -> Result<Option<wire::LogEnd>, String> {
     let state = dir.generation_state(generation).map_err(|error| chain(&error))?;
-    if !matches!(state, GenerationState::Intact(_)) {
-        return Ok(None);
-    }
-    let end = WalEnd::read(&dir.data(generation)).map_err(|error| chain(&error))?;
+    let GenerationState::Intact(record) = state else { return Ok(None) };
+    let end = DataEnd::read(dir, generation, &record).map_err(|error| chain(&error))?;
     Ok(Some(wire::LogEnd { term: end.term, leader: Vec::new(), index: end.index }))
 }

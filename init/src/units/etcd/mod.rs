@@ -5,6 +5,7 @@ pub mod binary;
 pub mod client;
 mod corruption_checks;
 pub mod credentials;
+mod data_end;
 pub mod dir;
 pub mod extra_flags;
 mod handle;
@@ -25,6 +26,7 @@ pub use binary::{
     EtcdProgram, InstalledEtcdProgram, LocateError, locate, locate_blocking, on_path,
 };
 pub use credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
+pub use data_end::{DataEnd, DataEndError};
 pub use handle::{EtcdUnit, EtcdUnitError};
 pub use peer_relay::{EtcdPeerRoute, EtcdPeerRoutes, HistoryChecks};
 pub use spec::{EtcdSpec, EtcdTuning};
@@ -33,4 +35,4 @@ pub use start_record::{InitialCluster, StartRecord};
 pub use status::{EtcdStatus, NAME};
 pub use task::{EtcdUnitTask, policy};
 pub use upgrade::{VersionError, check_version};
-pub use wal::{WalEnd, WalError};
+pub use wal::WalError;

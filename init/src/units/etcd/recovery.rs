@@ -3,6 +3,9 @@
 //! The revision must not change before etcd has applied its whole log: a transaction in it may compare
 //! revisions. So etcd first runs once where no client finds it, until it has taken a Raft snapshot. Its
 //! database is complete then, and later members get that database instead of the log.
+//!
+//! That run would ruin a log that the database is ahead of (etcd issue 22646), so such a member is restored from its
+//! database first.
 
 use std::fs::File;
 use std::io;
@@ -11,13 +14,15 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use muster_backup::{
-    BackupError, REVISION_STEP, copy_with_checksum, raise_revision, read_revision,
+    BackupError, REVISION_STEP, copy_with_checksum, forget_cluster, raise_revision, read_revision,
 };
 use muster_files::{PRIVATE_MODE, PendingFile};
 use muster_types::error::chain;
+use muster_types::etcd::EtcdPeer;
 use tracing::{info, warn};
 
 use super::corruption_checks;
+use super::data_end::{DataEnd, DataEndError};
 use super::dir::{EtcdDir, EtcdDirError, GenerationState};
 use super::log_errors::last_error;
 use super::spec::EtcdSpec;
@@ -51,8 +56,10 @@ pub(super) enum EtcdRecoveryError {
     Run(#[from] io::Error),
     #[error("etcd has not applied its log for the recovery: {0}")]
     Incomplete(String),
-    #[error("cannot raise the revision of etcd's `db` file; `musterctl etcd restore` replaces it")]
+    #[error("cannot change etcd's `db` file; `musterctl etcd restore` replaces it")]
     Database(#[from] BackupError),
+    #[error(transparent)]
+    DataEnd(#[from] DataEndError),
     #[error(transparent)]
     EtcdDir(#[from] EtcdDirError),
     #[error(transparent)]
@@ -97,6 +104,10 @@ pub(super) fn run(
         None => read_revision(&database)? + REVISION_STEP,
     };
     write(Some(term), Some(revision))?;
+    let end = DataEnd::read(dir, spec.generation, &record)?;
+    if end.is_database_ahead {
+        restore_from_database(dir, spec, end)?;
+    }
     warn!("starting etcd as the only member of its cluster");
     apply_log(&data, command.clone(), log)?;
     raise_revision(&database, revision)?;
@@ -114,6 +125,25 @@ fn save_copy(database: &Path, to: &Path) -> io::Result<()> {
     copy_with_checksum(file, &copy.handle()?)?;
     copy.commit()?;
     Ok(())
+}
+
+/// Gives the database a new log, in which this member is the only one. The database changes last: until then it is
+/// ahead of the new log too, so a power cut repeats everything.
+fn restore_from_database(
+    dir: &EtcdDir,
+    spec: &EtcdSpec,
+    end: DataEnd,
+) -> Result<(), EtcdRecoveryError> {
+    let data = dir.data(spec.generation);
+    let log = WalEnd::read(&data)?;
+    warn!(
+        database_index = end.index,
+        log_index = log.index,
+        "etcd's database is ahead of its log; restoring the member from the database"
+    );
+    let own = EtcdPeer { name: spec.name.clone(), url: spec.initial_peer_url() };
+    log.start_over(&data, &own, log.current_term().max(end.term))?;
+    Ok(forget_cluster(&dir.database(spec.generation))?)
 }
 
 /// Runs etcd without its other members and without clients, until it has a snapshot from after its election.

@@ -4,6 +4,7 @@
 //! The format is that of etcd's packages `wal` and `walpb`. A file is a sequence of frames:
 //! eight bytes of length, a record, padding. A record has the CRC-32C of all data up to its own.
 
+mod new_log;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 
 /// Kinds of records.
+const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 const PREVIOUS_CRC: i64 = 4;
@@ -40,6 +42,15 @@ struct Record {
     data: Vec<u8>,
 }
 
+/// `etcdserverpb.Metadata`, at the start of each file.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Metadata {
+    #[prost(uint64, required, tag = "1")]
+    member_id: u64,
+    #[prost(uint64, required, tag = "2")]
+    cluster_id: u64,
+}
+
 /// `raftpb.Entry`, without its content.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Entry {
@@ -49,10 +60,12 @@ struct Entry {
     index: u64,
 }
 
-/// `walpb.Snapshot`, without its index and members.
+/// `walpb.Snapshot`, without its members.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct SnapshotMarker {
-    #[prost(uint64, tag = "2")]
+    #[prost(uint64, required, tag = "1")]
+    index: u64,
+    #[prost(uint64, required, tag = "2")]
     term: u64,
 }
 
@@ -77,10 +90,10 @@ pub struct WalError {
 
 /// The end of a member's log.
 #[derive(Debug, Clone)]
-pub struct WalEnd {
+pub(super) struct WalEnd {
     /// Term and index of the last entry.
-    pub term: u64,
-    pub index: u64,
+    pub(super) term: u64,
+    pub(super) index: u64,
     path: PathBuf,
     records: Records,
 }
@@ -88,6 +101,7 @@ pub struct WalEnd {
 /// The complete records of one file.
 #[derive(Debug, Clone, Default)]
 struct Records {
+    metadata: Option<Metadata>,
     last: Option<Entry>,
     state: HardState,
     snapshot: SnapshotMarker,
@@ -101,7 +115,7 @@ impl WalEnd {
     ///
     /// # Errors
     /// There is no log, or a record is damaged in a way that a power cut does not explain.
-    pub fn read(data: &Path) -> Result<Self, WalError> {
+    pub(super) fn read(data: &Path) -> Result<Self, WalError> {
         let directory = data.join("member/wal");
         let found = last_file(&directory).map_err(|source| WalError { path: directory, source });
         let (path, first_index) = found?;
@@ -147,7 +161,7 @@ impl WalEnd {
             // Removes what a power cut has left after the last record.
             file.set_len(length)?;
             file.sync_all()?;
-            file.write_all_at(&frame(HARD_STATE, crc, data), length)?;
+            file.write_all_at(&frames(crc, [(HARD_STATE, data)]), length)?;
             file.sync_all()
         };
         write().map_err(|source| WalError { path: self.path.clone(), source })
@@ -167,10 +181,18 @@ fn last_file(directory: &Path) -> io::Result<(PathBuf, u64)> {
     last.map(|((_, index), path)| (path, index)).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Encodes the frame that follows a record with this CRC.
-fn frame(kind: i64, previous_crc: u32, data: Vec<u8>) -> Vec<u8> {
-    let crc = crc32c::crc32c_append(previous_crc, &data);
-    let mut record = Record { kind, crc, data }.encode_to_vec();
+/// Encodes the records that follow one with this CRC, from their kinds and data.
+fn frames(mut crc: u32, records: impl IntoIterator<Item = (i64, Vec<u8>)>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (kind, data) in records {
+        crc = crc32c::crc32c_append(crc, &data);
+        bytes.extend(frame(&Record { kind, crc, data }));
+    }
+    bytes
+}
+
+fn frame(record: &Record) -> Vec<u8> {
+    let mut record = record.encode_to_vec();
     let length = record.len() as u64;
     record.resize(record.len().next_multiple_of(size_of::<u64>()), 0);
     let padding = record.len() as u64 - length;
@@ -211,6 +233,7 @@ impl Records {
             return None;
         }
         match kind {
+            METADATA => self.metadata = Some(Metadata::decode(data.as_slice()).ok()?),
             ENTRY => self.last = Some(Entry::decode(data.as_slice()).ok()?),
             HARD_STATE => self.state = HardState::decode(data.as_slice()).ok()?,
             SNAPSHOT => self.snapshot = SnapshotMarker::decode(data.as_slice()).ok()?,

@@ -1,6 +1,7 @@
 //! Tests with files that are made here. tests/e2e/etcd/recovery.rs has those of etcd itself.
 
 use muster_fuzz::{FuzzVerdict, refused, target};
+use muster_types::etcd::EtcdPeer;
 
 use super::*;
 
@@ -12,14 +13,8 @@ fn file() -> Vec<u8> {
 pub(crate) fn file_in(term: u64) -> Vec<u8> {
     let entry = |index| (ENTRY, Entry { term: 3, index }.encode_to_vec());
     let state = (HARD_STATE, HardState { term, vote: 5, commit: 7 }.encode_to_vec());
-    let mut crc = 99;
-    let records = [(PREVIOUS_CRC, Vec::new()), entry(7), state, entry(8), entry(9)];
-    let frames = records.map(|(kind, data)| {
-        let previous = crc;
-        crc = crc32c::crc32c_append(crc, &data);
-        frame(kind, previous, data)
-    });
-    frames.concat()
+    let metadata = (METADATA, Metadata { member_id: 5, cluster_id: 6 }.encode_to_vec());
+    frames(99, [(PREVIOUS_CRC, Vec::new()), metadata, entry(7), state, entry(8), entry(9)])
 }
 
 fn directory(last: &[u8]) -> tempfile::TempDir {
@@ -60,6 +55,29 @@ fn a_torn_write_is_the_end_and_a_changed_bit_is_an_error() {
     damaged[28] ^= 1;
     let error = WalEnd::read(directory(&damaged).path()).unwrap_err();
     assert_eq!(error.source.to_string(), "the record at byte 16 is damaged");
+}
+
+#[test]
+fn a_new_log_is_of_the_same_member_in_another_cluster_also_after_an_interruption() {
+    let data = directory(&file());
+    let member = data.path().join("member");
+    let leftover = muster_files::temporary_path(&member.join("wal"));
+    fs::create_dir(member.join("snap")).unwrap();
+    for name in ["db", "3-7.snap", "7.snap.db"] {
+        fs::write(member.join("snap").join(name), "").unwrap();
+    }
+    fs::create_dir(&leftover).unwrap();
+    fs::write(leftover.join("000000000000000b-0000000000000008.wal"), file()).unwrap();
+    let own = EtcdPeer { name: "cp-1".parse().unwrap(), url: "https://cp-1:2380".to_owned() };
+    WalEnd::read(data.path()).unwrap().start_over(data.path(), &own, 4).unwrap();
+
+    let end = WalEnd::read(data.path()).unwrap();
+    assert_eq!((end.term, end.index, end.records.state.commit), (4, 1, 1));
+    let Metadata { member_id, cluster_id } = end.records.metadata.unwrap();
+    assert!(member_id == 5 && cluster_id != 6);
+    let count = |path: &str| fs::read_dir(member.join(path)).unwrap().count();
+    assert_eq!([count(""), count("wal"), count("snap")], [2, 1, 1]);
+    assert!(member.join("snap/db").exists());
 }
 
 /// The fuzz target; `muster_fuzz` defines a target.
