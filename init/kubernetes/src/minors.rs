@@ -1,12 +1,8 @@
 //! The table of features that minor versions of Kubernetes added and removed. It has only those that Muster
 //! depends on. A source is a KEP, or a pull request of <https://github.com/kubernetes/kubernetes>.
 
-use std::ops::RangeInclusive;
-
 use KubernetesFeature::{AddedIn, RemovedIn};
-
-/// Minor versions of Kubernetes whose flags this build knows.
-pub(crate) const MINORS: RangeInclusive<u32> = 20..=37;
+pub(crate) use muster_units::units::version_rules::KUBERNETES_MINORS as MINORS;
 
 /// Dual stack without a feature gate (KEP-563).
 pub(crate) const DUAL_STACK: KubernetesFeature = AddedIn(21);
@@ -58,6 +54,9 @@ pub(crate) const AUTHENTICATION_CONFIG_V1: KubernetesFeature = AddedIn(34);
 
 /// kubelet serves a renewed certificate to clients that connect by address, as the API server does (#133654).
 pub(crate) const SERVER_CERTIFICATE_RELOAD: KubernetesFeature = AddedIn(36);
+
+/// The feature gate `WatchList` can be turned off. A component that is asked to turn a locked gate off exits (#144195).
+pub(crate) const WATCH_LIST_IS_OPTIONAL: KubernetesFeature = RemovedIn(38);
 
 /// A flag, a field or a behaviour that only some minor versions have.
 #[derive(Debug, Clone, Copy)]

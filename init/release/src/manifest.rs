@@ -38,7 +38,7 @@ pub const OBJECTS: &str = "objects";
 pub const RUNTIME: &str = "runtime";
 
 /// The programs for which a manifest states a version. `bridge` stands for the CNI plugins.
-pub const VERSIONED_PROGRAMS: [&str; 4] = [ETCD, "containerd", "runc", "bridge"];
+pub const VERSIONED_PROGRAMS: [&str; 5] = [ETCD, "containerd", "runc", "bridge", "helm"];
 pub(crate) const ETCD: &str = "etcd";
 
 /// The contents of a release.

@@ -13,12 +13,19 @@ const fn v(major: u32, minor: u32, patch: u32) -> ProgramVersion {
 /// The oldest version of Muster whose nodes may run beside those of this one.
 pub const OLDEST_PEER: ProgramVersion = v(0, 2, 0);
 
+/// The minor versions of Kubernetes whose flags this build knows.
+pub const KUBERNETES_MINORS: RangeInclusive<u32> = 20..=38;
+
 /// The patch version that all members need before the next minor version. 3.4 has none.
 /// Source: the upgrade guides for 3.6 and 3.7 in <https://github.com/etcd-io/website>.
 const ETCD_BEFORE_NEXT_MINOR: [ProgramVersion; 2] = [v(3, 5, 32), v(3, 6, 11)];
 
 /// A member that is killed may lose committed writes (etcd issue 13766).
 const CORRUPTING_ETCD: RangeInclusive<ProgramVersion> = v(3, 5, 0)..=v(3, 5, 2);
+
+/// They panic at the requests of version 2 that etcd 3.5 has logged (etcd pull request 22804). The log of a member on 3.6
+/// may still have those, however long ago its upgrade was.
+const ETCD_FAILING_ON_OLD_LOGS: RangeInclusive<ProgramVersion> = v(3, 7, 0)..=v(3, 7, 3);
 
 /// The first versions whose progress notifications the API server relies on.
 /// Source: `feature_support_checker.go` of k8s.io/apiserver.
@@ -29,8 +36,9 @@ const ETCD_FOR_KUBERNETES: ProgramVersion = v(3, 5, 24);
 
 /// For each minor version of Kubernetes, the first patch version of each recommended containerd. A containerd that is
 /// newer than all of a row is accepted. The last row also applies to later versions of Kubernetes.
-/// Source: "Kubernetes Support" in <https://github.com/containerd/containerd/blob/main/RELEASES.md>.
-const CONTAINERD_FOR_KUBERNETES: [(u32, &[ProgramVersion]); 8] = [
+/// Source: "Kubernetes Support" in <https://github.com/containerd/containerd/blob/main/RELEASES.md>. That table drops
+/// a containerd at its end of life, which has a warning of its own here.
+const CONTAINERD_FOR_KUBERNETES: [(u32, &[ProgramVersion]); 9] = [
     (26, &[v(1, 6, 15), v(1, 7, 0)]),
     (30, &[v(1, 6, 28), v(1, 7, 13), v(2, 0, 0)]),
     (31, &[v(1, 6, 34), v(1, 7, 20), v(2, 0, 0)]),
@@ -39,10 +47,12 @@ const CONTAINERD_FOR_KUBERNETES: [(u32, &[ProgramVersion]); 8] = [
     (34, &[v(1, 6, 39), v(1, 7, 28), v(2, 0, 6), v(2, 1, 3)]),
     (35, &[v(1, 7, 28), v(2, 1, 5), v(2, 2, 0)]),
     (36, &[v(2, 2, 0)]),
+    (37, &[v(2, 3, 0)]),
 ];
 
-/// The newest known version of each minor version of etcd that Muster runs.
-const ETCD_SERIES: [ProgramVersion; 4] = [v(3, 4, 45), v(3, 5, 33), v(3, 6, 14), v(3, 7, 1)];
+/// The newest known version of each minor version of etcd that Muster runs. A download takes a newer patch version of
+/// each component if upstream has one, so this and the next tables are minimums.
+const ETCD_SERIES: [ProgramVersion; 4] = [v(3, 4, 45), v(3, 5, 37), v(3, 6, 18), v(3, 7, 5)];
 
 /// From a minor version of Kubernetes on, the etcd that upstream tests it with.
 /// Source: `build/dependencies.yaml` of <https://github.com/kubernetes/kubernetes>.
@@ -51,21 +61,26 @@ const FITTING_ETCD: [(u32, ProgramVersion); 3] =
 
 /// The same for containerd: the newest one with long-term support that kubelet works with.
 const FITTING_CONTAINERD: [(u32, ProgramVersion); 3] =
-    [(0, v(1, 6, 39)), (26, v(1, 7, 34)), (30, v(2, 3, 4))];
+    [(0, v(1, 6, 39)), (26, v(1, 7, 36)), (30, v(2, 3, 9))];
 
-/// The versions that containerd 2.3.4 is tested with. Source: its `script/setup/runc-version` and `go.mod`.
-pub const FITTING_RUNC: ProgramVersion = v(1, 4, 3);
+/// The minor versions that containerd 2.3.9 is tested with. Source: its `script/setup/runc-version` and `go.mod`.
+pub const FITTING_RUNC: ProgramVersion = v(1, 5, 4);
 pub const FITTING_CNI_PLUGINS: ProgramVersion = v(1, 9, 1);
+
+/// Before 4.3.1, Helm does not wait for the CRDs of a chart (its pull request 32672).
+pub const FITTING_HELM: ProgramVersion = v(4, 3, 3);
+pub const FITTING_CATATONIT: ProgramVersion = v(0, 2, 1);
 
 /// The last day of fixes for each minor version. An older one than the first has ended before it.
 /// Sources: <https://containerd.io/releases/> and <https://endoflife.date/etcd>.
-const END_OF_LIFE: [(&str, (u32, u32), &str); 8] = [
+const END_OF_LIFE: [(&str, (u32, u32), &str); 9] = [
     ("containerd", (1, 6), "2025-08-23"),
     ("containerd", (1, 7), "2026-09-30"),
     ("containerd", (2, 0), "2027-03-31"),
     ("containerd", (2, 1), "2026-07-03"),
     ("containerd", (2, 2), "2026-11-06"),
     ("containerd", (2, 3), "2028-04-30"),
+    ("containerd", (2, 4), "2027-05-16"),
     ("etcd", (3, 4), "2026-06-01"),
     ("etcd", (3, 5), "2027-07-31"),
 ];
@@ -136,6 +151,12 @@ pub fn etcd_corrupts_data(etcd: ProgramVersion) -> bool {
     CORRUPTING_ETCD.contains(&etcd)
 }
 
+/// Returns the patch version to take instead, if this etcd may not start on the data of an earlier minor version.
+pub fn etcd_for_old_logs(etcd: ProgramVersion) -> Option<ProgramVersion> {
+    let last = *ETCD_FAILING_ON_OLD_LOGS.end();
+    ETCD_FAILING_ON_OLD_LOGS.contains(&etcd).then_some(ProgramVersion { patch: last.patch + 1, ..last })
+}
+
 /// Returns true if the API server can stream lists from this etcd.
 pub fn etcd_reports_progress(etcd: ProgramVersion) -> bool {
     next_accepted(etcd, &ETCD_WITH_PROGRESS).is_none()
@@ -170,8 +191,8 @@ mod tests {
 
     #[test]
     fn etcd_passes_each_minor_version_and_the_patch_that_the_next_needs() {
-        assert_eq!(etcd_steps(v(3, 5, 30), v(3, 6, 14)), [v(3, 5, 33), v(3, 6, 14)]);
-        assert_eq!(etcd_steps(v(3, 5, 32), v(3, 7, 1)), [v(3, 6, 14), v(3, 7, 1)]);
+        assert_eq!(etcd_steps(v(3, 5, 30), v(3, 6, 14)), [v(3, 5, 37), v(3, 6, 14)]);
+        assert_eq!(etcd_steps(v(3, 5, 32), v(3, 7, 5)), [v(3, 6, 18), v(3, 7, 5)]);
         assert_eq!(etcd_steps(v(3, 4, 23), v(3, 5, 33)), [v(3, 5, 33)]);
         assert_eq!(latest_etcd_patch(v(3, 6, 20)), v(3, 6, 20));
     }
@@ -204,7 +225,7 @@ mod tests {
             (v(2, 3, 0), 34, None),
             (v(2, 0, 7), 35, Some("2.1.5")),
             (v(2, 1, 9), 35, None),
-            (v(2, 1, 9), 37, Some("2.2.0")),
+            (v(2, 1, 9), 38, Some("2.3.0")),
         ] {
             let warning = containerd_warning(containerd, v(1, minor, 0));
             let advised = warning.as_ref().and_then(|text| text.split(' ').nth_back(2));

@@ -5,7 +5,7 @@
 //! ("Upgrading etcd" in its documentation.)
 
 use crate::units::ProgramVersion;
-use crate::units::version_rules::{etcd_before_next_minor, etcd_corrupts_data, is_known_etcd};
+use crate::units::version_rules::{etcd_before_next_minor, etcd_corrupts_data, etcd_for_old_logs, is_known_etcd};
 
 /// Reason why a version of etcd must not run on this data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +24,8 @@ pub enum VersionError {
         "etcd {found} cannot follow {from}: install etcd {needed} or a later patch version on all members first"
     )]
     NeedsPatch { found: ProgramVersion, from: ProgramVersion, needed: ProgramVersion },
+    #[error("etcd {found} may crash on the data of {from}: install etcd {needed} or a later patch version")]
+    FailsOnData { found: ProgramVersion, from: ProgramVersion, needed: ProgramVersion },
     #[error("etcd {found} can corrupt its data: install a later patch version")]
     Corrupts { found: ProgramVersion },
     #[error(
@@ -54,6 +56,12 @@ pub fn check_version(
     if minor(found) > (from.major, from.minor + 1) {
         return Err(VersionError::Skips { found, from });
     }
+    if let Some(needed) = etcd_for_old_logs(found)
+        && minor(from) < minor(found)
+        && last != Some(found)
+    {
+        return Err(VersionError::FailsOnData { found, from, needed });
+    }
     let is_upgrade = minor(found) > minor(last.unwrap_or(from));
     match etcd_before_next_minor(from).filter(|_| is_upgrade) {
         Some(needed) => Err(VersionError::NeedsPatch { found, from, needed }),
@@ -79,7 +87,11 @@ mod tests {
             ("3.4.23", "3.4.30", "3.4.30"),
             ("3.5.3", "3.4.23", "3.4.23"),
             ("3.6.0", "3.5.32", "3.5.32"),
+            ("3.7.4", "3.6.11", "3.6.11"),
+            ("3.7.1", "", ""),
+            ("3.7.1", "3.7.5", "3.7.1"),
             // It has run here before.
+            ("3.7.1", "3.7.1", "3.6.14"),
             ("3.5.1", "3.5.1", "3.5.1"),
             ("3.6.1", "3.6.0", "3.5.16"),
             // Back, while another member still has the older one.
@@ -97,7 +109,9 @@ mod tests {
             ("3.4.23", "", "3.5.16", "install etcd 3.5 or newer"),
             ("3.6.5", "3.5.32", "3.5.30", "install etcd 3.5.32 or a later"),
             ("3.6.5", "", "3.5.30", "install etcd 3.5.32 or a later"),
-            ("3.7.0", "3.6.10", "3.6.10", "install etcd 3.6.11 or a later"),
+            ("3.7.5", "3.6.10", "3.6.10", "install etcd 3.6.11 or a later"),
+            ("3.7.0", "3.6.18", "3.6.18", "install etcd 3.7.4 or a later"),
+            ("3.7.3", "", "3.6.18", "install etcd 3.7.4 or a later"),
             ("3.5.2", "3.4.23", "3.4.23", "can corrupt"),
             ("3.5.0", "", "", "can corrupt"),
         ] {
