@@ -15,6 +15,7 @@ use muster_state::Member;
 use muster_types::NodeId;
 use muster_types::limits::MAX_VERSION;
 use muster_types::text::{sanitize, sanitize_within};
+use std::collections::HashMap;
 use std::time::Duration;
 use tonic::Status;
 
@@ -130,6 +131,16 @@ impl Operations {
     }
 }
 
+/// One node must not make the reply about all too large.
+fn known_programs(mut versions: HashMap<String, String>) -> HashMap<String, String> {
+    versions.retain(|name, version| {
+        (name == muster_types::kubernetes::KUBELET
+            || muster_release::VERSIONED_PROGRAMS.contains(&name.as_str()))
+            && version.len() <= MAX_VERSION
+    });
+    versions
+}
+
 fn node_message(
     member: &Member,
     answer: Result<wire::KubernetesNode, Status>,
@@ -143,16 +154,11 @@ fn node_message(
         rollback_runtime,
         rollback_target,
         floating_addresses,
-        mut kept_programs,
+        kept_programs,
+        program_versions,
         ..
     } = answer.unwrap_or_default();
     let max = if member.is_control_plane() { MAX_UPGRADE_WARNINGS } else { 0 };
-    // One node must not make the reply about all too large.
-    kept_programs.retain(|name, version| {
-        (name == muster_types::kubernetes::KUBELET
-            || muster_release::VERSIONED_PROGRAMS.contains(&name.as_str()))
-            && version.len() <= MAX_VERSION
-    });
     let units = units.into_iter().take(MAX_UNITS).map(|unit| wire::KubernetesUnit {
         name: sanitize_within(&unit.name, MAX_VERSION),
         phase: unit.phase,
@@ -166,7 +172,8 @@ fn node_message(
         waiting_for: sanitize(&waiting_for),
         units: units.collect(),
         object: None,
-        kept_programs,
+        kept_programs: known_programs(kept_programs),
+        program_versions: known_programs(program_versions),
         rollback_runtime: sanitize_within(&rollback_runtime, MAX_VERSION),
         rollback_version: sanitize_within(&rollback_version, MAX_VERSION),
         rollback_target,

@@ -19,6 +19,7 @@ pub mod network;
 pub mod policy;
 pub mod preflight;
 mod program;
+pub mod program_versions;
 pub mod registry_logins;
 pub mod release;
 pub mod release_runtime;

@@ -110,7 +110,7 @@ pub(crate) async fn last_error(
     last_line(&output.stderr).filter(|_| output.status.code().is_some_and(|code| code != 0))
 }
 
-async fn output_of(
+pub(crate) async fn output_of(
     privileges: Privileges,
     program: &Path,
     arguments: &[&str],

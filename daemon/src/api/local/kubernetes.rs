@@ -1,9 +1,12 @@
 //! The call about Kubernetes on this node. Only its warnings need an API server.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use muster_kubernetes::api::KubernetesApiClient;
 use muster_kubernetes::api::deprecations::removed_apis;
+use muster_kubernetes::host::KubernetesHost;
+use muster_kubernetes::program_versions::program_versions;
 use muster_kubernetes::spec::KeyFile;
 use muster_messages::operator as wire;
 use muster_messages::operator::kubernetes_node::RollbackTarget;
@@ -15,6 +18,7 @@ use tonic::Status;
 use super::NodeCalls;
 use crate::disruption::LeftReleases;
 use crate::health::node_status::unit_message;
+use crate::machine::state_dir::StateDir;
 use crate::status::readiness::unit_reason;
 
 /// Time limit for the metrics of the API server. The node that asks waits a second longer.
@@ -38,6 +42,15 @@ impl NodeCalls {
             Err(_) => "no answer in time".to_owned(),
         };
         vec![format!("cannot ask the API server of {} for removed APIs: {why}", self.node.name)]
+    }
+
+    /// Returns the versions of the programs that are no units.
+    async fn program_versions(&self) -> HashMap<String, String> {
+        let paths = &self.node.paths;
+        let Some(installed) = &paths.kubernetes else { return HashMap::new() };
+        let host = KubernetesHost::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
+        let versions = program_versions(&host).await.into_iter();
+        versions.map(|(name, version)| (name.to_owned(), version.map_or_default(String::from))).collect()
     }
 
     /// Returns the part of a node's status that only the node knows.
@@ -64,6 +77,11 @@ impl NodeCalls {
         };
         let kept_programs =
             self.participant.executor.upgrades.kept_programs().await.into_iter().collect();
+        let program_versions = if request.with_program_versions {
+            Box::pin(self.program_versions()).await
+        } else {
+            HashMap::new()
+        };
         Ok(self.node.status.get(|node| {
             let units = node.kubernetes.versions.iter().filter_map(|(name, version)| {
                 let unit = node.units.get(name)?;
@@ -86,6 +104,7 @@ impl NodeCalls {
                 floating_addresses: node.kubernetes.held_addresses(),
                 upgrade_warnings,
                 kept_programs,
+                program_versions,
                 rollback_version,
                 rollback_runtime: runtime.map_or_default(String::from),
                 rollback_target: rollback_target.into(),
