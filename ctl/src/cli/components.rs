@@ -1,27 +1,32 @@
-//! `components`: the binaries of other projects that a node runs. Needs no cluster.
+//! `components`: the binaries of other projects that a node runs.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use muster_release::Architecture;
+use muster_release::version_rules::KUBERNETES_MINORS;
 use muster_types::text::{quoted, sanitize};
 use serde::Serialize;
 
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
+use super::upgrade::Outdated;
+use crate::client::ApiClient;
 use crate::components::list::{self, BUNDLED_LIST, Component};
 use crate::components::upstream::{KubernetesChoice, Upstream};
 use crate::components::{self, ComponentError, FetchedComponent};
+use crate::context::ContextError;
 use crate::files;
 use crate::output::{Printer, Render, print_notice, table};
 
 /// Bytes of a list. The bundled one has 6 KiB.
 const MAX_LIST: usize = 1 << 20;
 
-/// Get etcd, containerd, runc, the CNI plugins and Kubernetes
+/// Get Kubernetes, etcd, containerd, runc, the CNI plugins and Helm, and look for their patches
 #[derive(Debug, Subcommand)]
 pub(crate) enum ComponentsCommand {
     Fetch(Fetch),
+    Outdated(Outdated),
 }
 
 /// Download the components into a directory, and verify their checksums
@@ -85,8 +90,15 @@ impl CommandError for ComponentError {
 }
 
 impl ComponentsCommand {
-    pub(crate) fn run(self, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-        let Self::Fetch(fetch) = self;
+    pub(crate) async fn run(
+        self,
+        api: impl FnOnce() -> Result<ApiClient, ContextError>,
+        out: &mut Printer<'_>,
+    ) -> Result<(), CommandFailure> {
+        let fetch = match self {
+            Self::Fetch(fetch) => fetch,
+            Self::Outdated(outdated) => return Box::pin(outdated.run(&mut api()?, out)).await,
+        };
         let own = Architecture::of_this_build();
         let architecture = fetch.architecture.or(own).ok_or(FetchError::NoArchitecture)?;
         let list = fetch.list(architecture)?;
@@ -99,7 +111,7 @@ impl ComponentsCommand {
         if list.is_some() || fetch.only.is_empty() {
             components::write_lock(&directory, list.as_deref())?;
         }
-        for warning in components::outdated(&components) {
+        for warning in components::end_of_life_warnings(&components) {
             print_notice(&format!(
                 "warning: {warning}; for real machines, use --kubernetes stable"
             ));
@@ -113,7 +125,9 @@ impl Fetch {
     fn list(&self, architecture: Architecture) -> Result<Option<String>, CommandFailure> {
         Ok(match (&self.kubernetes, &self.from) {
             (Some(choice), _) => {
-                Some(self.upstream.list(&self.upstream.resolve(choice)?, architecture)?)
+                let kubernetes = self.upstream.resolve(choice, *KUBERNETES_MINORS.end())?;
+                let others = self.upstream.fitting(&kubernetes, architecture)?;
+                Some(self.upstream.list(&kubernetes, &others, architecture)?)
             }
             _ if self.upstream.names_versions() => return Err(FetchError::NoKubernetes.into()),
             (None, path) => path

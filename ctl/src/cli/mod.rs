@@ -424,7 +424,7 @@ async fn execute(
         Command::Audit(audit) => audit.run(&mut api()?, out).await,
         Command::Etcd(etcd) => etcd.run(&mut api()?, global.timeout, out).await,
         Command::Release(release) => release.run(api, out).await,
-        Command::Components(components) => components.run(out),
+        Command::Components(components) => components.run(api, out).await,
         Command::Debug(debug) => debug.run(&mut api()?, out, run_line).await,
         Command::Upgrade(upgrade) => upgrade.run(&mut api()?, out).await,
         Command::UpgradeKubernetes(upgrade) => upgrade.run(&mut api()?, out).await,

@@ -57,7 +57,7 @@ fn transfer(url: &str, to: &Path) -> Result<Result<(), String>, ComponentError> 
         Ok(()) => Ok(Ok(())),
         Err(DownloadError::NoCurl(error)) => Err(ComponentError::NoCurl(error)),
         Err(DownloadError::Write(why)) => Err(unwritten(io::Error::other(why))),
-        Err(DownloadError::Transfer(why)) => Ok(Err(why)),
+        Err(DownloadError::Missing(why) | DownloadError::Transfer(why)) => Ok(Err(why)),
     }
 }
 

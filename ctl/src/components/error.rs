@@ -29,6 +29,12 @@ pub(crate) enum ComponentError {
          try: a version that upstream has released; for a mirror, check that it has this file"
     )]
     Unknown { what: String, url: String, why: String },
+    #[error(
+        "cannot ask upstream for its versions; nothing was changed\n  {url}: {why}\n\
+         try: the command again. To repeat an earlier build, give its lock file to --lock of the build script, \
+         or to --from of `musterctl components fetch`"
+    )]
+    Unreachable { url: String, why: String },
     #[error("the mirror {0}")]
     Mirror(&'static str),
     #[error("there is no directory for downloads\ntry: set HOME or XDG_CACHE_HOME")]

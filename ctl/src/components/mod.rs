@@ -3,6 +3,7 @@
 mod binary;
 mod download;
 mod error;
+pub(crate) mod layout;
 pub(crate) mod list;
 mod unpack;
 pub(crate) mod upstream;
@@ -123,7 +124,7 @@ pub(crate) fn write_lock(directory: &Path, list: Option<&str>) -> Result<(), Com
 }
 
 /// Returns a warning for each of these components that is past its end of life.
-pub(crate) fn outdated(components: &[FetchedComponent]) -> Vec<String> {
+pub(crate) fn end_of_life_warnings(components: &[FetchedComponent]) -> Vec<String> {
     let warning = |program| {
         let version =
             components.iter().find(|one| one.files.contains(program))?.version.parse().ok()?;

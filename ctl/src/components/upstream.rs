@@ -1,22 +1,24 @@
-//! Upstream's official builds for a version of Kubernetes, as a list of components with upstream's checksums.
-//!
-//! The layouts are those of <https://kubernetes.io/releases/download/>, containerd's `Makefile`, and the release
-//! scripts of etcd, of runc and of the CNI plugins.
+//! Asks upstream for its newest versions, and for the checksums of its official builds.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::str::FromStr;
+use std::{panic, thread};
 
 use clap::Args;
-use muster_release::version_rules::{
-    FITTING_CNI_PLUGINS, FITTING_RUNC, fitting_containerd, fitting_etcd,
-};
-use muster_release::{Architecture, ProgramVersion, RUNTIME_GROUPS, Version};
-use muster_types::kubernetes::PROGRAMS;
-use muster_types::text::sanitize;
+use muster_release::{Architecture, ProgramVersion, Version};
 use serde_json::{Value, json};
 
 use super::error::ComponentError;
+use super::layout::{Artifact, Mirrors, Project};
 use crate::curl::{self, DownloadError};
+use crate::output::print_notice;
+
+/// Patch versions that are looked for at once. Projects skip a number now and then, after a failed release.
+const LOOKAHEAD: u32 = 5;
+
+/// Ends the search on a server that has every version. The longest series of these projects has about 50.
+const MAX_PATCHES: u32 = 200;
 
 /// Bytes of a file with a version or with checksums.
 const MAX_TEXT: u64 = 1 << 20;
@@ -55,40 +57,30 @@ impl KubernetesChoice {
     }
 }
 
-/// The places of upstream's builds, and other versions than the fitting ones.
-#[derive(Debug, Clone, Args)]
+/// The version of each component besides Kubernetes.
+pub(crate) type ProjectVersions = BTreeMap<Project, ProgramVersion>;
+
+/// The places of upstream's builds, and other versions than the newest that fit.
+#[derive(Debug, Args)]
 #[command(next_help_heading = "Downloads")]
 pub(crate) struct Upstream {
-    /// Version of etcd [default: one that fits]
+    /// Version of etcd [default: the newest that fits]
     #[arg(long, value_name = "VERSION", value_parser = version)]
-    pub(crate) etcd: Option<ProgramVersion>,
-    /// Version of containerd [default: one that fits]
+    etcd: Option<ProgramVersion>,
+    /// Version of containerd [default: the newest that fits]
     #[arg(long, value_name = "VERSION", value_parser = version)]
-    pub(crate) containerd: Option<ProgramVersion>,
-    /// Version of runc [default: one that fits]
+    containerd: Option<ProgramVersion>,
+    /// Version of runc [default: the newest that fits]
     #[arg(long, value_name = "VERSION", value_parser = version)]
     runc: Option<ProgramVersion>,
-    /// Version of the CNI plugins [default: one that fits]
+    /// Version of the CNI plugins [default: the newest that fits]
     #[arg(long, value_name = "VERSION", value_parser = version)]
     cni_plugins: Option<ProgramVersion>,
-    /// Server with the layout of dl.k8s.io
-    #[arg(
-        long,
-        value_name = "URL",
-        env = "MUSTER_KUBERNETES_MIRROR",
-        default_value = "https://dl.k8s.io",
-        hide_env_values = true
-    )]
-    kubernetes_mirror: String,
-    /// Server with the layout of GitHub's release downloads, for the other components
-    #[arg(
-        long,
-        value_name = "URL",
-        env = "MUSTER_GITHUB_MIRROR",
-        default_value = "https://github.com",
-        hide_env_values = true
-    )]
-    github_mirror: String,
+    /// Version of Helm [default: the newest that fits]
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    helm: Option<ProgramVersion>,
+    #[command(flatten)]
+    mirrors: Mirrors,
 }
 
 fn version(text: &str) -> Result<ProgramVersion, &'static str> {
@@ -97,151 +89,170 @@ fn version(text: &str) -> Result<ProgramVersion, &'static str> {
         .map_err(|()| "expected three numbers, such as 3.6.14")
 }
 
-/// One download, before its checksum is known.
-#[derive(Debug)]
-struct Artifact {
-    name: &'static str,
-    version: String,
-    url: String,
-    /// The URL of the file with its checksum.
-    checksums: String,
-    files: Vec<String>,
-}
-
 impl Upstream {
-    /// Returns true if the user has chosen the version of a component besides Kubernetes.
-    pub(crate) fn names_versions(&self) -> bool {
-        self.etcd.or(self.containerd).or(self.runc).or(self.cni_plugins).is_some()
+    /// Returns the version that the user has chosen.
+    pub(crate) fn named(&self, project: Project) -> Option<ProgramVersion> {
+        match project {
+            Project::Etcd => self.etcd,
+            Project::Containerd => self.containerd,
+            Project::Runc => self.runc,
+            Project::CniPlugins => self.cni_plugins,
+            Project::Helm => self.helm,
+        }
     }
 
-    /// Asks for the version that a choice means today.
-    pub(crate) fn resolve(&self, choice: &KubernetesChoice) -> Result<Version, ComponentError> {
+    /// Returns true if the user has chosen the version of a component besides Kubernetes.
+    pub(crate) fn names_versions(&self) -> bool {
+        Project::ALL.into_iter().any(|project| self.named(project).is_some())
+    }
+
+    /// Asks for the version that a choice means today. `stable` goes no further than the minor version `known`.
+    pub(crate) fn resolve(&self, choice: &KubernetesChoice, known: u32) -> Result<Version, ComponentError> {
         let marker = match choice {
             KubernetesChoice::Exact(version) => return Ok(version.clone()),
             KubernetesChoice::Minor(minor) => format!("stable-1.{minor}.txt"),
             KubernetesChoice::Stable => "stable.txt".to_owned(),
         };
-        let url = format!("{}/release/{marker}", base(&self.kubernetes_mirror)?);
+        let url = self.mirrors.marker(&marker);
         let unknown = |why: String| ComponentError::Unknown {
             what: "that version of Kubernetes".to_owned(),
             url: url.clone(),
             why,
         };
-        let found = read(&url)?.map_err(unknown)?.trim().trim_start_matches('v').parse().ok();
-        let found =
-            found.filter(|version| *choice == KubernetesChoice::Stable || choice.admits(version));
-        found.ok_or_else(|| unknown("it names no such version".to_owned()))
+        let text = read(&url)?.map_err(unknown)?;
+        let is_stable = *choice == KubernetesChoice::Stable;
+        let found = text.trim().trim_start_matches('v').parse().ok();
+        let found = found.filter(|version| is_stable || choice.admits(version));
+        let found = found.ok_or_else(|| unknown("it names no such version".to_owned()))?;
+        if is_stable && found.minor > u64::from(known) {
+            print_notice(&format!(
+                "Kubernetes {found} is out, but this Muster does not know it, so stable means 1.{known}"
+            ));
+            return self.resolve(&KubernetesChoice::Minor(known), known);
+        }
+        Ok(found)
     }
 
-    /// Returns the list for a version of Kubernetes. Downloads only checksums.
+    /// Returns the newest patch version for each of these minimums. A version that the user has named stays as it is.
+    pub(crate) fn newest(
+        &self,
+        minimums: &[(Project, ProgramVersion)],
+        architecture: Architecture,
+    ) -> Result<Vec<(Project, ProgramVersion)>, ComponentError> {
+        in_parallel(minimums, |&(project, minimum)| {
+            if self.named(project) == Some(minimum) {
+                return Ok((project, minimum));
+            }
+            let artifact = |version| self.mirrors.project(project, version, architecture);
+            let exists = |version: &ProgramVersion| Ok(published(&artifact(*version))?.is_ok());
+            let newest = newest_patch(minimum, |versions| in_parallel(versions, exists))?;
+            let newest = newest.ok_or_else(|| ComponentError::Unknown {
+                what: format!("{} {minimum} or a later patch version", project.title()),
+                url: artifact(minimum).checksums,
+                why: "the server has no such checksum".to_owned(),
+            })?;
+            Ok((project, newest))
+        })
+    }
+
+    /// Returns the versions for a new cluster.
+    pub(crate) fn fitting(
+        &self,
+        kubernetes: &Version,
+        architecture: Architecture,
+    ) -> Result<ProjectVersions, ComponentError> {
+        let minimum = |project: Project| self.named(project).unwrap_or(project.minimum(kubernetes.into()));
+        let minimums = Project::ALL.map(|project| (project, minimum(project)));
+        Ok(self.newest(&minimums, architecture)?.into_iter().collect())
+    }
+
+    /// Returns the list of components with these versions. Downloads only checksums.
     pub(crate) fn list(
         &self,
         kubernetes: &Version,
+        others: &ProjectVersions,
         architecture: Architecture,
     ) -> Result<String, ComponentError> {
-        let mut entries = Vec::new();
-        for Artifact { name, version, url, checksums, files } in
-            self.artifacts(kubernetes, architecture)?
-        {
-            let unknown = |why| ComponentError::Unknown {
+        let mut artifacts = self.mirrors.kubernetes(kubernetes, architecture);
+        for (project, version) in others {
+            artifacts.push(self.mirrors.project(*project, *version, architecture));
+        }
+        artifacts.extend(self.mirrors.catatonit(architecture));
+        let entries = in_parallel(&artifacts, |artifact| {
+            let Artifact { name, version, license, url, checksums, files, license_files } = artifact;
+            let sha256 = published(artifact)?.map_err(|why| ComponentError::Unknown {
                 what: format!("the checksum of {name} {version}"),
                 url: checksums.clone(),
                 why,
-            };
-            let file = url.rsplit('/').next().unwrap_or_default();
-            let sha256 = checksum_of(file, &read(&checksums)?.map_err(unknown)?);
-            let sha256 = sha256.ok_or_else(|| unknown(format!("it has no SHA-256 for {file}")))?;
-            let kind = if name == "kubeadm" { "optionalFiles" } else { "files" };
+            })?;
             let mut entry = json!({
-                "name": name, "version": version, "license": "Apache-2.0", "files": [],
+                "name": name, "version": version, "license": license, "files": [], "licenseFiles": license_files,
                 "downloads": { architecture.as_str(): { "sha256": sha256, "urls": [url] } },
             });
-            entry[kind] = files.into();
-            entries.push(entry);
-        }
+            let kind = if *name == "kubeadm" { "optionalFiles" } else { "files" };
+            entry[kind] = json!(files);
+            Ok(entry)
+        })?;
         Ok(format!("{:#}\n", Value::from(entries)))
     }
+}
 
-    fn artifacts(
-        &self,
-        kubernetes: &Version,
-        architecture: Architecture,
-    ) -> Result<Vec<Artifact>, ComponentError> {
-        let arch = if architecture == Architecture::X86_64 { "amd64" } else { "arm64" };
-        let programs =
-            format!("{}/release/v{kubernetes}/bin/linux/{arch}", base(&self.kubernetes_mirror)?);
-        let program = |name: &'static str| Artifact {
-            name,
-            version: kubernetes.to_string(),
-            url: format!("{programs}/{name}"),
-            checksums: format!("{programs}/{name}.sha256"),
-            files: vec![name.to_owned()],
-        };
-        let mut all: Vec<_> =
-            PROGRAMS.into_iter().chain(["kubectl", "kubeadm"]).map(program).collect();
-        let github = base(&self.github_mirror)?;
-        let mut add = |(name, repository),
-                       version: ProgramVersion,
-                       [file, sums]: [&str; 2],
-                       (within, files): (&str, &[&str])| {
-            let directory = format!("{github}/{repository}/releases/download/v{version}");
-            all.push(Artifact {
-                name,
-                version: version.to_string(),
-                url: format!("{directory}/{file}"),
-                checksums: format!("{directory}/{sums}"),
-                files: files.iter().map(|file| format!("{within}{file}")).collect(),
-            });
-        };
-        let etcd = self.etcd.unwrap_or_else(|| fitting_etcd(kubernetes.into()));
-        let name = format!("etcd-v{etcd}-linux-{arch}");
-        let files = (&*format!("{name}/"), &["etcd", "etcdutl", "etcdctl"][..]);
-        add(("etcd", "etcd-io/etcd"), etcd, [&format!("{name}.tar.gz"), "SHA256SUMS"], files);
-        // The other build needs a newer glibc than some hosts have. 1.6 has no static one.
-        let containerd = self.containerd.unwrap_or_else(|| fitting_containerd(kubernetes.into()));
-        let build = if containerd.series() > (1, 6) { "-static" } else { "" };
-        let file = format!("containerd{build}-{containerd}-linux-{arch}.tar.gz");
-        let names = [&*file, &format!("{file}.sha256sum")];
-        add(
-            ("containerd", "containerd/containerd"),
-            containerd,
-            names,
-            ("bin/", RUNTIME_GROUPS[0]),
-        );
-        let names = [&*format!("runc.{arch}"), "runc.sha256sum"];
-        add(
-            ("runc", "opencontainers/runc"),
-            self.runc.unwrap_or(FITTING_RUNC),
-            names,
-            ("", &["runc"]),
-        );
-        let plugins = self.cni_plugins.unwrap_or(FITTING_CNI_PLUGINS);
-        let file = format!("cni-plugins-linux-{arch}-v{plugins}.tgz");
-        let names = [&*file, &format!("{file}.sha256")];
-        add(
-            ("cni-plugins", "containernetworking/plugins"),
-            plugins,
-            names,
-            ("", RUNTIME_GROUPS[3]),
-        );
-        Ok(all)
+/// Finds the newest patch version from `minimum` on. `exist` tells which of some versions are released.
+///
+/// Asking for the files themselves works with any mirror. GitHub's API would also limit a shared address to 60 calls an hour.
+fn newest_patch<E>(
+    minimum: ProgramVersion,
+    mut exist: impl FnMut(&[ProgramVersion]) -> Result<Vec<bool>, E>,
+) -> Result<Option<ProgramVersion>, E> {
+    let mut newest = None;
+    let mut first = minimum.patch;
+    while first <= minimum.patch.saturating_add(MAX_PATCHES) {
+        let patches = first..first.saturating_add(LOOKAHEAD);
+        let versions: Vec<_> = patches.map(|patch| ProgramVersion { patch, ..minimum }).collect();
+        let Some(last) = exist(&versions)?.into_iter().rposition(|exists| exists) else { break };
+        newest = Some(versions[last]);
+        first = versions[last].patch + 1;
     }
+    Ok(newest)
 }
 
-fn base(mirror: &str) -> Result<&str, ComponentError> {
-    super::list::check_url(mirror).map_err(ComponentError::Mirror)?;
-    Ok(mirror.trim_end_matches('/'))
+/// Makes all calls at once, because each mostly waits for a server. Returns the first error in their order.
+fn in_parallel<T: Sync, R: Send>(
+    items: &[T],
+    call: impl Fn(&T) -> Result<R, ComponentError> + Sync,
+) -> Result<Vec<R>, ComponentError> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| call(item))).collect();
+        threads.into_iter().map(|one| one.join().unwrap_or_else(|cause| panic::resume_unwind(cause))).collect()
+    })
 }
 
-/// Downloads a short text. The inner error is the reason why the server has none.
+/// Returns the SHA-256 that upstream has published for a download. The inner error is the reason why there is none.
+fn published(artifact: &Artifact) -> Result<Result<String, String>, ComponentError> {
+    let text = match read(&artifact.checksums)? {
+        Ok(text) => text,
+        Err(why) => return Ok(Err(why)),
+    };
+    let file = artifact.url.rsplit('/').next().unwrap_or_default();
+    // A proxy's page in place of the file must not count as "no newer version".
+    let sha256 = checksum_of(file, &text).ok_or_else(|| ComponentError::Unknown {
+        what: format!("the checksum of {} {}", artifact.name, artifact.version),
+        url: artifact.checksums.clone(),
+        why: format!("it has no SHA-256 for {file}"),
+    })?;
+    Ok(Ok(sha256))
+}
+
+/// Downloads a short text. The inner error is the server's answer that it has none.
 fn read(url: &str) -> Result<Result<String, String>, ComponentError> {
+    super::list::check_url(url).map_err(ComponentError::Mirror)?;
     let unwritten = |error| ComponentError::Write(std::env::temp_dir(), error);
     let file = tempfile::NamedTempFile::new().map_err(unwritten)?;
     match curl::download(url.as_ref(), file.as_file()) {
         Err(DownloadError::NoCurl(error)) => return Err(ComponentError::NoCurl(error)),
-        Err(DownloadError::Write(why) | DownloadError::Transfer(why)) => {
-            return Ok(Err(sanitize(&why)));
-        }
+        Err(DownloadError::Write(why)) => return Err(unwritten(std::io::Error::other(why))),
+        Err(DownloadError::Transfer(why)) => return Err(ComponentError::Unreachable { url: url.to_owned(), why }),
+        Err(DownloadError::Missing(why)) => return Ok(Err(why)),
         Ok(()) => {}
     }
     let mut bytes = Vec::new();
@@ -275,6 +286,21 @@ mod tests {
         assert_eq!(checksum_of("runc.arm64", &signed), None);
         assert_eq!(checksum_of("kubelet", &format!("{one}\n")), Some(one));
         assert_eq!(checksum_of("kubelet", "<html>"), None);
+    }
+
+    #[test]
+    fn the_newest_patch_is_found_behind_skipped_numbers_and_never_below_the_minimum() {
+        let newest = |released: &[u32]| {
+            let exist = |asked: &[ProgramVersion]| {
+                Ok::<_, ()>(asked.iter().map(|version| released.contains(&version.patch)).collect())
+            };
+            newest_patch("2.3.9".parse().unwrap(), exist).unwrap().map(|version| version.patch)
+        };
+        assert_eq!(newest(&[8, 9]), Some(9));
+        assert_eq!(newest(&[9, 14, 19]), Some(19));
+        assert_eq!(newest(&[11]), Some(11));
+        assert_eq!(newest(&Vec::from_iter(0..60)), Some(59));
+        assert_eq!(newest(&[7, 8]), None);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::support::TestUser;
 const FETCH: [&str; 9] =
     ["components", "fetch", "out", "--from", "list.yaml", "--only", "etcd,runc", "-o", "json"];
 
-fn shell(user: &TestUser, script: &str) -> String {
+pub(crate) fn shell(user: &TestUser, script: &str) -> String {
     let output =
         Command::new("sh").args(["-ec", script]).current_dir(user.path("")).output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -13,5 +13,6 @@ mod local_clusters;
 mod outputs;
 mod releases;
 mod support;
+mod upstream;
 mod usage;
 mod watch;

@@ -89,8 +89,9 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Recover, "recover --confirm 00000000", 1, &[1]),
     row(OperatorMethod::StartRollout, "restart --dry-run", 0, &[0]),
     row(OperatorMethod::StartRollout, "upgrade --release 9.9.9", 1, &[1]),
-    // It ends with its first call, because the cluster has no Kubernetes.
+    // They end with their first call, because the cluster has no Kubernetes.
     row(OperatorMethod::KubernetesStatus, "upgrade-k8s --to 1.99", 1, &[1]),
+    row(OperatorMethod::KubernetesStatus, "components outdated", 1, &[1]),
     row(OperatorMethod::StartRollout, "reboot -n all --dry-run", 1, &[1]),
     row(OperatorMethod::StartPrivilegedRollout, "shutdown cp-1 --dry-run", 1, &[1]),
     row(OperatorMethod::StartRollout, "rollback", 1, &[1]),

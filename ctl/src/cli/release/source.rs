@@ -135,7 +135,7 @@ fn download(url: &Path, file: &File) -> Result<(), SourceError> {
             DownloadError::Write(why) => {
                 (why, "free some space, or set TMPDIR to another directory")
             }
-            DownloadError::Transfer(why) => {
+            DownloadError::Missing(why) | DownloadError::Transfer(why) => {
                 (why, "check the URL and the network, and repeat the command")
             }
         };

@@ -9,7 +9,7 @@ use serde::Serialize;
 pub(crate) const ETCD: &str = "etcd";
 
 /// Each component's name for people, by the program that stands for it in a release.
-const NAMES: [(&str, &str); 7] = [
+const NAMES: [(&str, &str); 8] = [
     ("musterd", "Muster"),
     ("os", "Muster OS"),
     (ETCD, ETCD),
@@ -17,6 +17,7 @@ const NAMES: [(&str, &str); 7] = [
     (CONTAINERD, CONTAINERD),
     ("runc", "runc"),
     ("bridge", "CNI plugins"),
+    ("helm", "Helm"),
 ];
 
 /// The programs of a release, each with its version if that is known.

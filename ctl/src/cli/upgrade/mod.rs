@@ -2,11 +2,14 @@
 
 mod finish;
 mod image;
+mod inventory;
 mod kubernetes;
+mod outdated;
 mod plan;
 mod preflight;
 mod room;
 mod steps;
+mod target;
 
 use std::path::PathBuf;
 
@@ -17,6 +20,7 @@ use muster_messages::operator::disruption::{Kind, Reboot, Upgrade as ToRelease};
 use self::finish::Finish;
 use self::image::ImageOptions;
 pub(crate) use self::kubernetes::UpgradeKubernetes;
+pub(crate) use self::outdated::Outdated;
 use super::failure::CommandFailure;
 use super::parse;
 use super::rollout::{DrainPolicy, Start};

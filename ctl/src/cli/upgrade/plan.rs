@@ -9,9 +9,9 @@ use muster_messages::operator::{
     EtcdStatusRequest, KubernetesNode, KubernetesStatusRequest, Member, StartRolloutReply,
 };
 use muster_release::is_kubernetes_only;
-use muster_types::kubernetes::{CONTAINERD, KUBELET};
+use muster_types::kubernetes::KUBELET;
 
-use super::preflight;
+use super::{inventory, preflight};
 use crate::cli::confirm::confirm;
 use crate::cli::failure::CommandFailure;
 use crate::cli::rollout::Start;
@@ -20,9 +20,6 @@ use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, non_empty};
 
 const WHAT: &str = "plan the upgrade";
-
-/// The programs that come with containerd. Nodes report no version of them.
-const WITH_RUNTIME: [&str; 2] = ["runc", "bridge"];
 
 /// Upgrades to a release that the cluster keeps.
 pub(super) async fn run_kept(
@@ -89,7 +86,7 @@ async fn running_versions(
         let etcd = api.etcd_status(WHAT, EtcdStatusRequest {}).await.unwrap_or_default().members;
         running.insert(ETCD, etcd.into_iter().filter_map(|one| non_empty(one.version)).collect());
     }
-    if ![KUBELET, CONTAINERD].iter().chain(&WITH_RUNTIME).any(|name| released.contains_key(*name)) {
+    if released.keys().all(|name| ["musterd", "os", ETCD].contains(&name.as_str())) {
         return running;
     }
     let mut nodes = match kubernetes_nodes(api).await {
@@ -107,12 +104,8 @@ async fn running_versions(
         });
     }
     running.entry(KUBELET).or_default();
-    for unit in nodes.into_iter().flat_map(|node| node.units) {
-        let program = if unit.name == CONTAINERD { CONTAINERD } else { KUBELET };
-        running.entry(program).or_default().extend(non_empty(unit.version));
-    }
-    if running.contains_key(CONTAINERD) {
-        running.extend(WITH_RUNTIME.map(|name| (name, BTreeSet::new())));
+    for (program, version) in nodes.iter().flat_map(inventory::programs_of) {
+        running.entry(program).or_default().extend(version.map(String::from));
     }
     running
 }
@@ -120,7 +113,8 @@ async fn running_versions(
 pub(super) async fn kubernetes_nodes(
     api: &mut ApiClient,
 ) -> Result<Vec<KubernetesNode>, CallError> {
-    let request = KubernetesStatusRequest::default();
+    let request = 
+        KubernetesStatusRequest { with_program_versions: true, ..KubernetesStatusRequest::default() };
     let reply = api.kubernetes_status(WHAT, request).await?;
     Ok(reply.nodes)
 }

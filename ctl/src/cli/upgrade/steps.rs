@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use muster_release::ProgramVersion;
 use muster_release::version_rules::{
-    etcd_steps, etcd_warning, fitting_containerd, fitting_etcd, is_known_etcd, latest_etcd_patch,
+    etcd_for_old_logs, etcd_steps, etcd_warning, fitting_etcd, is_known_etcd, latest_etcd_patch,
 };
 
 use crate::cli::failure::{CommandError, ExitCode};
@@ -16,8 +16,6 @@ pub(super) struct Running {
     pub(super) kubernetes: ProgramVersion,
     /// The oldest and the newest.
     pub(super) etcd: [ProgramVersion; 2],
-    /// The newest. `None` if the nodes have a runtime of their own.
-    pub(super) containerd: Option<ProgramVersion>,
 }
 
 /// The choices of the operator.
@@ -25,7 +23,6 @@ pub(super) struct Running {
 pub(super) struct Wanted {
     pub(super) kubernetes: ProgramVersion,
     pub(super) etcd: Option<ProgramVersion>,
-    pub(super) containerd: Option<ProgramVersion>,
     /// etcd may get a newer minor version, which cannot be undone.
     pub(super) upgrades_etcd: bool,
 }
@@ -33,9 +30,8 @@ pub(super) struct Wanted {
 /// The rollouts to one version of Kubernetes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Steps {
-    /// One for each rollout. The first one also brings Kubernetes and containerd.
+    /// One for each rollout. The first one also brings the other components.
     pub(super) etcd: Vec<ProgramVersion>,
-    pub(super) containerd: ProgramVersion,
     /// The etcd that fits better, if the operator has not asked for it.
     pub(super) later_etcd: Option<ProgramVersion>,
 }
@@ -49,6 +45,11 @@ pub(super) enum StepError {
     Skips { from: ProgramVersion, to: ProgramVersion },
     #[error("this Muster does not know etcd {0}\ntry: an older etcd, or upgrade Muster first")]
     UnknownEtcd(ProgramVersion),
+    #[error(
+        "etcd {etcd} may crash on the data of an earlier minor version; nothing was changed\n\
+         try: the command without --etcd, or with --etcd {needed}"
+    )]
+    FailsOnData { etcd: ProgramVersion, needed: ProgramVersion },
 }
 
 impl CommandError for StepError {
@@ -79,24 +80,25 @@ impl Steps {
         if !is_known_etcd(last) {
             return Err(StepError::UnknownEtcd(last));
         }
+        if let Some(needed) = etcd_for_old_logs(last).filter(|_| oldest.series() < last.series()) {
+            return Err(StepError::FailsOnData { etcd: last, needed });
+        }
         let mut etcd = etcd_steps(oldest, last);
         // A rollback of Kubernetes must stay possible, so its rollout keeps the minor version of etcd.
         if to.minor != from.minor && etcd[0].series() > newest.series() && !is_too_old {
             etcd.insert(0, present);
         }
-        let containerd =
-            running.containerd.into_iter().fold(fitting_containerd(to), ProgramVersion::max);
         let later_etcd = Some(fitting).filter(|fitting| wanted.etcd.is_none() && *fitting > last);
-        Ok(Self { etcd, containerd: wanted.containerd.unwrap_or(containerd), later_etcd })
+        Ok(Self { etcd, later_etcd })
     }
 
-    /// Returns the list for people.
-    pub(super) fn describe(&self, kubernetes: &str, running: Running) -> String {
+    /// Returns the list for people. `others`: the components besides Kubernetes and etcd.
+    pub(super) fn describe(&self, kubernetes: &str, others: &str, running: Running) -> String {
         let mut lines = vec![format!("The steps to Kubernetes {kubernetes}:")];
         let mut before = running.etcd[0];
         for (number, etcd) in (1..).zip(&self.etcd) {
             let with = if number == 1 {
-                format!("Kubernetes {kubernetes}, containerd {} and ", self.containerd)
+                format!("Kubernetes {kubernetes}, {others} and ")
             } else {
                 String::new()
             };
@@ -105,7 +107,7 @@ impl Steps {
             before = *etcd;
         }
         lines.extend(self.later_etcd.map(|etcd| {
-            format!("Upstream tests this version with etcd {etcd}. That upgrade cannot be undone, so it needs --upgrade-etcd.")
+            format!("Upstream tests this version with etcd {}.{}. That upgrade cannot be undone, so it needs --upgrade-etcd.", etcd.major, etcd.minor)
         }));
         lines.join("\n")
     }
@@ -117,21 +119,35 @@ mod tests {
 
     fn plan(from: &str, etcd: &str, to: &str, upgrades_etcd: bool) -> Result<String, StepError> {
         let [kubernetes, etcd, to] = [from, etcd, to].map(|text| text.parse().unwrap());
-        let running = Running { kubernetes, etcd: [etcd; 2], containerd: None };
+        let running = Running { kubernetes, etcd: [etcd; 2] };
         let steps = Steps::plan(
             running,
-            Wanted { kubernetes: to, etcd: None, containerd: None, upgrades_etcd },
+            Wanted { kubernetes: to, etcd: None, upgrades_etcd },
         )?;
         Ok(steps.etcd.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
     fn etcd_gets_another_minor_version_only_on_request_and_after_kubernetes() {
-        assert_eq!(plan("1.34.3", "3.5.30", "1.35.0", false).unwrap(), "3.5.33");
-        assert_eq!(plan("1.34.3", "3.5.30", "1.35.0", true).unwrap(), "3.5.33 3.6.14");
-        assert_eq!(plan("1.36.0", "3.6.14", "1.37.0", true).unwrap(), "3.6.14 3.7.1");
-        assert_eq!(plan("1.37.0", "3.6.14", "1.37.0", true).unwrap(), "3.7.1");
-        assert_eq!(plan("1.33.0", "3.7.4", "1.34.0", true).unwrap(), "3.7.4");
+        assert_eq!(plan("1.34.3", "3.5.30", "1.35.0", false).unwrap(), "3.5.37");
+        assert_eq!(plan("1.34.3", "3.5.30", "1.35.0", true).unwrap(), "3.5.37 3.6.18");
+        assert_eq!(plan("1.36.0", "3.6.14", "1.37.0", true).unwrap(), "3.6.18 3.7.5");
+        assert_eq!(plan("1.37.0", "3.6.14", "1.37.0", true).unwrap(), "3.7.5");
+        assert_eq!(plan("1.33.0", "3.7.4", "1.34.0", true).unwrap(), "3.7.5");
+    }
+
+    #[test]
+    fn no_plan_takes_older_data_to_an_etcd_that_crashes_on_it() {
+        let plan = |from: &str, to: &str| {
+            let [kubernetes, from, to] = ["1.37.0", from, to].map(|text| text.parse().unwrap());
+            let wanted = Wanted { kubernetes, etcd: Some(to), upgrades_etcd: true };
+            Steps::plan(Running { kubernetes, etcd: [from; 2] }, wanted)
+        };
+        for from in ["3.5.30", "3.6.18"] {
+            assert!(matches!(plan(from, "3.7.3"), Err(StepError::FailsOnData { .. })), "{from}");
+            assert!(plan(from, "3.7.4").is_ok(), "{from}");
+        }
+        assert!(plan("3.7.0", "3.7.1").is_ok());
     }
 
     #[test]
