@@ -6,6 +6,7 @@ mod audit;
 mod calls;
 mod etcd_access;
 mod floods;
+mod key_exchange;
 mod operators;
 mod removed_keys;
 mod secrets;

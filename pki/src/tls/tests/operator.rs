@@ -39,10 +39,27 @@ fn an_operator_is_known_by_its_key_of_either_algorithm() {
 /// Like the TLS library of gRPC's C core, which offers no Ed25519.
 #[test]
 fn a_client_without_ed25519_is_served() {
-    let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
-    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut provider = default_provider();
     let algorithms = &mut provider.signature_verification_algorithms;
     *algorithms = only(&[SignatureScheme::ECDSA_NISTP256_SHA256], algorithms);
+    connect_with(provider);
+}
+
+/// P-384 takes so long that twenty nodes on two cores do not finish their handshakes in time.
+#[test]
+fn a_client_gets_the_hybrid_group_if_it_has_it_and_never_p384() {
+    for (kx_groups, expected) in [
+        (vec![X25519, X25519MLKEM768], X25519MLKEM768),
+        (vec![SECP384R1, X25519, SECP256R1], X25519),
+        (vec![SECP256R1], SECP256R1),
+    ] {
+        let client = connect_with(CryptoProvider { kx_groups, ..default_provider() });
+        assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), expected.name());
+    }
+}
+
+fn connect_with(provider: CryptoProvider) -> ClientConnection {
+    let (authority, operator) = (machine_authority(), OperatorIdentity::generate());
     let mut client = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -55,6 +72,7 @@ fn a_client_without_ed25519_is_served() {
     let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
     let mut server = ServerConnection::new(Arc::new(server(&authority, &operator))).unwrap();
     connect(&mut client, &mut server).unwrap();
+    client
 }
 
 #[test]

@@ -35,9 +35,8 @@ fn a_second_session_is_a_full_handshake_again() {
     for _ in 0..2 {
         let session = handshake_with(Arc::clone(&client), Arc::clone(&server)).unwrap();
         assert_eq!(session.client.handshake_kind(), Some(HandshakeKind::Full));
-        // With P-384, twenty nodes on two cores spent their time on handshakes that timed out.
         let group = session.client.negotiated_key_exchange_group().unwrap();
-        assert_eq!(group.name(), rustls::NamedGroup::X25519);
+        assert_eq!(group.name(), rustls::NamedGroup::X25519MLKEM768);
         assert_eq!(session.client.tls13_tickets_received(), 0);
     }
 }
