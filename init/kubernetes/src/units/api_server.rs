@@ -138,7 +138,8 @@ fn render_storage(unit: &mut Renderer<'_>) {
 /// Turns streamed lists off for an etcd that cannot serve them, unless the operator has set the gate. With them, a watch
 /// without a resource version fails (Kubernetes issue 134343).
 fn render_watch_list(unit: &mut Renderer<'_>) {
-    if !unit.has(minors::WATCH_LIST) || unit.host.etcd_version.is_none_or(etcd_reports_progress) {
+    let has_gate = unit.has(minors::WATCH_LIST) && unit.has(minors::WATCH_LIST_IS_OPTIONAL);
+    if !has_gate || unit.host.etcd_version.is_none_or(etcd_reports_progress) {
         return;
     }
     let given = unit.spec.flags.get(API_SERVER).and_then(|flags| flags.get("feature-gates"));

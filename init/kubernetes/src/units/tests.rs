@@ -234,6 +234,8 @@ fn an_old_etcd_turns_streamed_lists_off_unless_the_operator_decides() {
         (34, "3.4.23", None, Some("WatchList=false")),
         (34, "3.4.31", None, None),
         (26, "3.4.23", None, None),
+        (37, "3.4.23", None, Some("WatchList=false")),
+        (38, "3.4.23", None, None),
         (34, "3.5.12", Some("WatchListClient=true"), Some("WatchList=false,WatchListClient=true")),
         (34, "3.4.23", Some("kube:A=true"), Some("kube:WatchList=false,kube:A=true")),
         (34, "3.4.23", Some("A=true, WatchList=true"), Some("A=true, WatchList=true")),
@@ -278,7 +280,7 @@ fn the_api_server_gets_either_musters_file_for_authentication_or_no_anonymous_re
 fn versions_that_do_not_work_are_refused_with_the_one_to_install() {
     let kubernetes = |minor| parse(KUBELET, &format!("Kubernetes v1.{minor}.2-rc.0\n"));
     assert_eq!(kubernetes(19).unwrap_err(), "is version 1.19.2: install 1.20 or newer");
-    assert!(kubernetes(38).is_ok() && parse(KUBELET, "usage").is_err());
+    assert!(kubernetes(MINORS.end() + 1).is_ok() && parse(KUBELET, "usage").is_err());
     let [old, next, new] = [20, 21, 22].map(|minor| kubernetes(minor).unwrap());
     assert_eq!(check_upgrade(old, next).and(check_upgrade(next, old)), Ok(()));
     assert_eq!(
