@@ -11,7 +11,7 @@ use super::manifests::config_map;
 
 const RUNTIMES: &str = r#"plugins."io.containerd.grpc.v1.cri".containerd.runtimes"#;
 
-/// The drop-in has the keys of containerd 2.
+/// The drop-ins have the keys of containerd 2.0 and 2.3.
 const SETTINGS: &str = r#"
 machine:
   containerd:
@@ -20,6 +20,12 @@ machine:
         version = 3
         [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.third]
         runtime_type = "io.containerd.runc.v2"
+      servers: |
+        version = 4
+        [plugins."io.containerd.server.v1.grpc"]
+        max_recv_message_size = 33554432
+        [plugins."io.containerd.server.v1.debug"]
+        address = "/run/muster/containerd/debug.sock"
   kubelet:
     extraConfig: {maxPods: 77, shutdownGracePeriod: 30s, kubeReserved: {cpu: 10m}, logging: {format: json}}
   nodeTaints: {dedicated: 'gpu:PreferNoSchedule'}
@@ -47,11 +53,12 @@ fn an_operator_configures_the_components() {
         let kubectl = until_ready(&cluster)?;
         what_a_program_rejects_is_refused(&cluster)?;
 
-        // An installer adds a runtime, next to two files that containerd would not start with.
+        // An installer adds a runtime, next to two files that containerd would not start with. It must import neither.
         let script = format!(
             "mkdir -p /etc/containerd/conf.d && cd /etc/containerd/conf.d && echo '[' >broken.toml &&
              echo 'oom_score = \"a\"' >wrong.toml &&
-             echo 'root = \"/elsewhere\"\n[{RUNTIMES}.second]\nruntime_type = \"io.containerd.runc.v2\"' >second.toml"
+             echo 'Imports = [\"/etc/containerd/conf.d/broken.toml\"]' >second.toml &&
+             echo 'root = \"/elsewhere\"\n[{RUNTIMES}.second]\nruntime_type = \"io.containerd.runc.v2\"' >>second.toml"
         );
         shell(&cluster.node("cp-1").host, &script)?.success()?;
         configure(&cluster, SETTINGS)?;
@@ -71,6 +78,7 @@ fn an_operator_configures_the_components() {
             Ok(())
         })?;
         kubectl.until("get node cp-1 -o jsonpath={.status.capacity.pods}", "77")?;
+        shell(&cluster.node("cp-1").host, "test -S containerd/debug.sock")?.success()?;
         an_uploaded_manifest_runs_pods_with_further_runtimes(&cluster, &kubectl)?;
         the_api_server_has_its_policies(&cluster, &kubectl)?;
 
@@ -90,6 +98,7 @@ fn what_a_program_rejects_is_refused(cluster: &LabCluster) -> Result<()> {
         (kubelet("featureGates: {Bogus: true}"), "Bogus"),
         (drop_in("[plugins"), "is not TOML at its line 1"),
         (drop_in("root = \"/a\""), "root is managed by Muster"),
+        (drop_in("imports = [\"/a\"]"), "imports is managed by Muster"),
         (drop_in("oom_score = \"a\""), "int"),
         (drop_in(&format!("{RUNTIMES}.a.options.BinaryName = \"a\"")), "has no runtime_type"),
     ] {

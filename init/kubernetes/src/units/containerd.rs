@@ -51,6 +51,8 @@ fn render(unit: &mut Renderer<'_>) {
 
 /// Returns the configuration without drop-ins. containerd 2 reads its version 2 too.
 ///
+/// Without `imports`, 2.3.9 and 2.4.4 would read `/etc/containerd/conf.d` themselves, with the keys that Muster leaves out.
+///
 /// Three keys make containerd sync a layer before it records the layer: `image_pull_with_sync_fs` (since 1.7.14) for a pull
 /// through CRI, and `sync_fs` for the diff service (since 1.7.26) and for the transfer service. An older containerd ignores
 /// them, and [`crate::runtime::LayerStore`] covers what they miss.
@@ -80,6 +82,7 @@ pub(super) fn own_config(host: &KubernetesHost, has_bridge: bool) -> String {
     };
     format!(
         r#"version = 2
+imports = []
 root = {root}
 state = "{RUN_DIR}/containers"
 disabled_plugins = ["io.containerd.internal.v1.opt"]

@@ -26,6 +26,18 @@ const PULL_KEYS: [&str; 5] = [
     "image_pull_with_sync_fs",
 ];
 
+/// The plugins of version 4 that are tables at the top of version 2. If such a plugin has any key, containerd ignores
+/// the table, and with it Muster's socket.
+const SERVERS: [(&str, &str); 6] = [
+    ("io.containerd.server.v1.grpc", "grpc"),
+    (TCP_SERVER, "grpc"),
+    ("io.containerd.server.v1.ttrpc", "ttrpc"),
+    ("io.containerd.server.v1.debug", "debug"),
+    ("io.containerd.server.v1.metrics", "metrics"),
+    ("io.containerd.metrics.v1.grpc-prometheus", "metrics"),
+];
+const TCP_SERVER: &str = "io.containerd.server.v1.grpc-tcp";
+
 /// Keys of Muster's configuration that are only defaults.
 const DEFAULTS: [&str; 5] = [
     "enable_cdi",
@@ -37,7 +49,7 @@ const DEFAULTS: [&str; 5] = [
 
 /// Keys that would replace those of Muster under another name.
 const RESERVED: [&[&str]; 6] = [
-    &["imports"],
+    &["ttrpc", "address"],
     &["plugins", CRI, "cni", "bin_dir"],
     &["plugins", CRI, "cni", "bin_dirs"],
     &["plugins", CRI, "registry", "mirrors"],
@@ -128,15 +140,22 @@ fn flatten(item: &Item, path: &[String], values: &mut Values) {
     }
 }
 
-/// Reads a drop-in of version 2 or 3 as one of version 2.
+/// Reads a drop-in of version 2, 3 or 4 as one of version 2.
 fn parse_drop_in(text: &str) -> Result<Values, String> {
-    let mut values = parse(text)?;
-    values.remove(&path(&["version"]));
-    Ok(values.into_iter().map(|(keys, value)| (in_version_2(&keys), value)).collect())
+    let converted = parse(text)?.into_iter().map(|(keys, value)| (in_version_2(&keys), value));
+    Ok(converted.filter(|(keys, _)| *keys != ["version"]).collect())
 }
 
 fn in_version_2(keys: &[String]) -> Path {
-    let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+    let top = lower_case(&keys[..1]);
+    let keys: Vec<_> = top.iter().chain(&keys[1..]).map(String::as_str).collect();
+    if let ["plugins", plugin, key] = keys[..]
+        && let Some((_, table)) = SERVERS.iter().find(|(known, _)| *known == plugin)
+    {
+        // Both servers of gRPC share the limits of a message.
+        let prefix = if plugin == TCP_SERVER && !key.starts_with("max_") { "tcp_" } else { "" };
+        return path(&[table, &format!("{prefix}{key}")]);
+    }
     let plugin: &[&str] = match keys[..] {
         ["plugins", CRI_RUNTIME, ..] => &["plugins", CRI],
         ["plugins", CRI_IMAGES, key, ..] if PULL_KEYS.contains(&key) => &["plugins", CRI],
@@ -149,11 +168,18 @@ fn in_version_2(keys: &[String]) -> Path {
 fn is_managed(base: &Values, keys: &Path) -> bool {
     let is_default =
         base.contains_key(keys) && keys.last().is_some_and(|key| DEFAULTS.contains(&key.as_str()));
-    !is_default && base.keys().any(|own| overlap(own, keys))
-        || RESERVED.iter().any(|reserved| overlap(&path(reserved), keys))
+    let keys = lower_case(keys);
+    !is_default && base.keys().any(|own| overlap(&lower_case(own), &keys))
+        || RESERVED.iter().any(|reserved| overlap(&path(reserved), &keys))
         // containerd 1 rejects it next to the registry directory.
         || keys.starts_with(&path(&["plugins", CRI, "registry", "configs"]))
             && keys.get(5).is_some_and(|key| key == "tls")
+}
+
+/// containerd reads `Imports` as `imports`. Like Go, this turns each character into exactly one.
+fn lower_case(keys: &[String]) -> Path {
+    let lower = |key: &String| key.chars().filter_map(|one| one.to_lowercase().next()).collect();
+    keys.iter().map(lower).collect()
 }
 
 /// Gives further runtimes of runc's shim the options of runc, unless they have their own. kubelet needs one cgroup
@@ -223,7 +249,9 @@ mod tests {
     use super::*;
 
     const OWN: &str = r#"version = 2
+imports = []
 root = "/var/own"
+grpc.address = "/run/own.sock"
 [plugins."io.containerd.grpc.v1.cri"]
 enable_cdi = true
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
@@ -243,14 +271,17 @@ b = 1
 "#;
 
     #[test]
-    fn drop_ins_of_both_versions_add_to_musters_keys() {
+    fn drop_ins_of_versions_2_and_3_add_to_musters_keys() {
         let later = format!(
             "[plugins.'{CRI}']\nenable_cdi = false\ncontainerd.runtimes.box.runtime_type = 'box'"
         );
-        let expected = r#"root = "/var/own"
+        let expected = r#"imports = []
+root = "/var/own"
 version = 2
 [a]
 list = [{ b = 1 }]
+[grpc]
+address = "/run/own.sock"
 [plugins."io.containerd.grpc.v1.cri"]
 enable_cdi = false
 [plugins."io.containerd.grpc.v1.cri".containerd]
@@ -273,6 +304,26 @@ SystemdCgroup = true
         check_runtimes(expected).unwrap();
     }
 
+    /// The bug: with any key in the plugin of its server, containerd 2.3 listened on its default socket.
+    #[test]
+    fn the_servers_of_version_4_become_the_tables_of_version_2() {
+        let new = "version = 4
+[plugins]
+'io.containerd.server.v1.grpc' = {address = '/run/other.sock', max_recv_message_size = 7}
+'io.containerd.server.v1.grpc-tcp' = {address = '[::1]:1', tls_ca = '/ca', max_send_message_size = 8}
+'io.containerd.server.v1.ttrpc' = {address = '/run/other.ttrpc', gid = 9}
+'io.containerd.server.v1.debug'.address = '/run/debug.sock'
+'io.containerd.server.v1.metrics'.address = '[::1]:2'
+'io.containerd.metrics.v1.grpc-prometheus'.grpc_histogram = true";
+        let old = "ttrpc.gid = 9
+debug.address = '/run/debug.sock'
+metrics = {address = '[::1]:2', grpc_histogram = true}
+grpc = {max_recv_message_size = 7, max_send_message_size = 8, tcp_address = '[::1]:1', tcp_tls_ca = '/ca'}";
+        let merged = merge(OWN, [&new.to_owned()]);
+        assert_eq!(merged, merge(OWN, [&old.to_owned()]));
+        assert!(merged.contains("/run/own.sock") && !merged.contains("other"), "{merged}");
+    }
+
     #[test]
     fn a_refusal_has_the_cause_and_no_value() {
         for (text, expected) in [
@@ -280,6 +331,23 @@ SystemdCgroup = true
             ("root = 'hunter2'", "root is managed"),
             ("plugins = 'hunter2'", "plugins is managed"),
             ("imports = ['hunter2']", "imports is managed"),
+            ("Imports = ['hunter2']", "imports is managed"),
+            ("'\u{130}mports' = ['hunter2']", "imports is managed"),
+            ("GRPC.Address = 'hunter2'", "grpc.Address is managed"),
+            (
+                "plugins.'io.containerd.server.v1.grpc'.address = 'hunter2'",
+                "grpc.address is managed",
+            ),
+            (
+                "plugins.'io.containerd.server.v1.ttrpc'.address = 'hunter2'",
+                "ttrpc.address is managed",
+            ),
+            (
+                &format!(
+                    "Plugins.'{CRI_RUNTIME}'.containerd.runtimes.runc.options.root = 'hunter2'"
+                ),
+                "options.root is managed",
+            ),
             (
                 &format!("plugins.'{CRI_IMAGES}'.registry.mirrors.a.endpoint = ['hunter2']"),
                 "machine.registries",
@@ -288,7 +356,7 @@ SystemdCgroup = true
             let error = check(OWN, text).unwrap_err();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
-        check(OWN, "version = 3\nroot = '/var/own'").unwrap();
+        check(OWN, "version = 3\nimports = []\nroot = '/var/own'").unwrap();
         let default = format!("plugins.'{CRI}'.containerd.default_runtime_name = 'gpu'");
         assert!(
             check_runtimes(&merge(OWN, [&default]))
@@ -306,6 +374,7 @@ SystemdCgroup = true
                 };
                 let merged = parse(&merge(OWN, [&text])).unwrap();
                 assert_eq!(plain(&merged[&path(&["root"])]), "/var/own");
+                assert_eq!(plain(&merged[&path(&["imports"])]), "[]");
                 parse(&text).map_or_else(refused, |_| FuzzVerdict::Accepted)
             },
         );
