@@ -2,7 +2,7 @@
 //! replicated state, on control-plane nodes only.
 //!
 //! All are ECDSA P-256, which every TLS library verifies: the clients of etcd, of Kubernetes and of the
-//! operator API are written in many languages. Only a migrated cluster has an Ed25519 machine authority.
+//! operator API are written in many languages. Only migrated and imported authorities have other keys.
 
 mod import;
 mod service_account;
@@ -229,8 +229,12 @@ impl TryFrom<StoredAuthority> for Authority {
     fn try_from(stored: StoredAuthority) -> Result<Self, ReadAuthorityError> {
         let kind = stored.kind;
         let certificate = CertificateDer::from(stored.certificate.0);
-        let key = PrivateKey::from_any_pkcs8(&stored.key.0)
-            .map_err(|source| ReadAuthorityError::Key { kind, source })?;
+        let key = if kind == AuthorityKind::Machine {
+            PrivateKey::from_any_pkcs8(&stored.key.0)
+        } else {
+            PrivateKey::from_foreign_pkcs8(&stored.key.0)
+        };
+        let key = key.map_err(|source| ReadAuthorityError::Key { kind, source })?;
         let parsed = parse(&certificate)
             .map_err(|source| ReadAuthorityError::Certificate { kind, source })?;
         let certified = &parsed.tbs_certificate.subject_pki;

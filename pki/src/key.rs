@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _,
+    ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair,
+    EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _,
 };
 use data_encoding::BASE64;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -54,6 +55,8 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> Zeroizing<String> {
 pub(crate) enum KeyAlgorithm {
     Ed25519,
     P256,
+    /// Only for imported keys of etcd and Kubernetes. Muster's own protocols do not accept it.
+    P384,
 }
 
 impl KeyAlgorithm {
@@ -61,6 +64,16 @@ impl KeyAlgorithm {
         match self {
             Self::Ed25519 => &rcgen::PKCS_ED25519,
             Self::P256 => &rcgen::PKCS_ECDSA_P256_SHA256,
+            Self::P384 => &rcgen::PKCS_ECDSA_P384_SHA384,
+        }
+    }
+
+    /// Returns `None` for Ed25519.
+    fn ecdsa(self) -> Option<&'static EcdsaSigningAlgorithm> {
+        match self {
+            Self::Ed25519 => None,
+            Self::P256 => Some(&ECDSA_P256_SHA256_ASN1_SIGNING),
+            Self::P384 => Some(&ECDSA_P384_SHA384_ASN1_SIGNING),
         }
     }
 }
@@ -88,14 +101,11 @@ impl fmt::Debug for PrivateKey {
 
 impl PrivateKey {
     pub(crate) fn generate(algorithm: KeyAlgorithm) -> Self {
-        let pkcs8 = match algorithm {
-            KeyAlgorithm::Ed25519 => ed25519_pkcs8(&random()),
-            KeyAlgorithm::P256 => {
-                let document = EcdsaKeyPair::generate_pkcs8(
-                    &ECDSA_P256_SHA256_ASN1_SIGNING,
-                    &SystemRandom::new(),
-                )
-                .expect("getrandom does not fail on a kernel that has booted");
+        let pkcs8 = match algorithm.ecdsa() {
+            None => ed25519_pkcs8(&random()),
+            Some(curve) => {
+                let document = EcdsaKeyPair::generate_pkcs8(curve, &SystemRandom::new())
+                    .expect("getrandom does not fail on a kernel that has booted");
                 Zeroizing::new(document.as_ref().to_vec())
             }
         };
@@ -106,16 +116,24 @@ impl PrivateKey {
         let expected = match algorithm {
             KeyAlgorithm::Ed25519 => "Ed25519",
             KeyAlgorithm::P256 => "ECDSA P-256",
+            KeyAlgorithm::P384 => "ECDSA P-384",
         };
         Self::read(algorithm, pkcs8).ok_or(KeyError { expected, found: pkcs8.len() })
     }
 
-    /// Reads a key of either algorithm.
+    /// Reads a key of either algorithm of Muster's own protocols.
     pub(crate) fn from_any_pkcs8(pkcs8: &[u8]) -> Result<Self, KeyError> {
         let algorithm =
             if ed25519_seed(pkcs8).is_some() { KeyAlgorithm::Ed25519 } else { KeyAlgorithm::P256 };
         let expected = "ECDSA P-256 or Ed25519";
         Self::read(algorithm, pkcs8).ok_or(KeyError { expected, found: pkcs8.len() })
+    }
+
+    /// Reads a key of any algorithm.
+    pub(crate) fn from_foreign_pkcs8(pkcs8: &[u8]) -> Result<Self, KeyError> {
+        let key =
+            Self::from_any_pkcs8(pkcs8).ok().or_else(|| Self::read(KeyAlgorithm::P384, pkcs8));
+        key.ok_or(KeyError { expected: "ECDSA P-256, ECDSA P-384 or Ed25519", found: pkcs8.len() })
     }
 
     fn read(algorithm: KeyAlgorithm, pkcs8: &[u8]) -> Option<Self> {
@@ -150,17 +168,16 @@ impl PrivateKey {
     }
 
     fn parse(&self) -> Option<ParsedSigningKey> {
-        let (pair, public) = match self.algorithm {
-            KeyAlgorithm::Ed25519 => {
+        let (pair, public) = match self.algorithm.ecdsa() {
+            None => {
                 let pair = Ed25519KeyPair::from_seed_unchecked(ed25519_seed(&self.pkcs8)?).ok()?;
                 let public = pair.public_key().as_ref().to_vec();
                 (KeyPair::Ed25519(Box::new(pair)), public)
             }
-            KeyAlgorithm::P256 => {
-                let pair =
-                    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &self.pkcs8).ok()?;
+            Some(curve) => {
+                let pair = EcdsaKeyPair::from_pkcs8(curve, &self.pkcs8).ok()?;
                 let public = pair.public_key().as_ref().to_vec();
-                (KeyPair::P256(Box::new(pair)), public)
+                (KeyPair::Ecdsa(Box::new(pair)), public)
             }
         };
         Some(ParsedSigningKey {
@@ -191,7 +208,7 @@ pub(crate) struct RawPublicKey {
 }
 
 impl RawPublicKey {
-    /// The key of a certificate or request; `None` if it has another algorithm.
+    /// The key of a certificate or request; `None` if it is neither Ed25519 nor P-256.
     pub(crate) fn of(info: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         let curve = info.algorithm.parameters.as_ref().map(Any::as_oid);
         let algorithm = if info.algorithm.algorithm == OID_SIG_ED25519 && curve.is_none() {
@@ -220,7 +237,7 @@ impl rcgen::PublicKeyData for RawPublicKey {
 
 enum KeyPair {
     Ed25519(Box<Ed25519KeyPair>),
-    P256(Box<EcdsaKeyPair>),
+    Ecdsa(Box<EcdsaKeyPair>),
 }
 
 /// A parsed private key, kept for one call only.
@@ -243,7 +260,7 @@ impl rcgen::SigningKey for ParsedSigningKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         match &self.pair {
             KeyPair::Ed25519(pair) => Ok(pair.sign(message).as_ref().to_vec()),
-            KeyPair::P256(pair) => pair
+            KeyPair::Ecdsa(pair) => pair
                 .sign(&SystemRandom::new(), message)
                 .map(|signature| signature.as_ref().to_vec())
                 .map_err(|_| rcgen::Error::RingUnspecified),
@@ -269,6 +286,13 @@ mod tests {
             assert_eq!(PrivateKey::from_any_pkcs8(key.pkcs8()).unwrap(), key);
             assert!(PrivateKey::from_any_pkcs8(&key.pkcs8()[1..]).is_err());
         }
+    }
+
+    #[test]
+    fn only_a_foreign_key_may_have_p384() {
+        let key = PrivateKey::generate(KeyAlgorithm::P384);
+        assert_eq!(PrivateKey::from_foreign_pkcs8(key.pkcs8()).unwrap(), key);
+        assert!(PrivateKey::from_any_pkcs8(key.pkcs8()).is_err());
     }
 
     #[test]

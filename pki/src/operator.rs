@@ -114,6 +114,7 @@ fn operator_key(key: &RawPublicKey) -> Option<OperatorKey> {
             PublicKey::try_from(key.bytes.as_slice()).ok().map(OperatorKey::from)
         }
         KeyAlgorithm::P256 => P256Point::from_sec1(&key.bytes).map(OperatorKey::P256),
+        KeyAlgorithm::P384 => None,
     }
 }
 

@@ -3,24 +3,31 @@
 use std::time::{Duration, SystemTime};
 
 use data_encoding::BASE64;
+use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
 use zeroize::Zeroizing;
 
 use super::{Authority, AuthorityKind, ReadAuthorityError, ServiceAccountKey, StoredAuthority};
 use crate::bundle::TrustBundle;
+use crate::key::RawPublicKey;
 use crate::storage::{PublicBytes, SecretBytes};
 use crate::validity::ValidityPeriod;
 
 /// Validity that an authority must have left: longer than any leaf lasts.
 const MIN_LIFETIME: Duration = Duration::from_hours(90 * 24);
 
-/// Length of a P-256 key with its curve and public key in the form of SEC 1, as Go and OpenSSL write it.
-const SEC1_LENGTH: usize = 121;
+/// Lengths of a key with its curve and public key in the form of SEC 1, as Go and OpenSSL write it.
+const P256_SEC1_LENGTH: usize = 121;
+const P384_SEC1_LENGTH: usize = 167;
 
 /// The bytes before such a key in PKCS#8 (RFC 5208, RFC 5915).
 const P256_PKCS8: [u8; 29] = [
     0x30, 0x81, 0x93, 0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02,
     0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x04, 0x79,
+];
+const P384_PKCS8: [u8; 27] = [
+    0x30, 0x81, 0xbf, 0x02, 0x01, 0x00, 0x30, 0x10, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02,
+    0x01, 0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22, 0x04, 0x81, 0xa7,
 ];
 
 /// Error of [`Authority::import`]. Has no part of the key.
@@ -36,16 +43,21 @@ pub enum ImportError {
     Validity,
     #[error("another authority has the same key, so its clients would be accepted here")]
     SharedKey,
-    #[error("the key is neither ECDSA P-256 nor RSA of 2048 to 4096 bits")]
+    #[error("Muster's own API takes an authority with ECDSA P-256 or Ed25519 only")]
+    MachineAlgorithm,
+    #[error("the key is not ECDSA P-256, ECDSA P-384, or RSA of 2048 to 4096 bits")]
     SigningKey,
 }
 
 impl Authority {
     /// Reads a certificate and its key, each a PEM text in base64, as Talos has them. The key is ECDSA P-256 or
-    /// Ed25519.
+    /// Ed25519. For etcd and Kubernetes it may be ECDSA P-384 too.
     pub fn import(kind: AuthorityKind, certificate: &str, key: &str) -> Result<Self, ImportError> {
         let certificate =
             decode(certificate, "CERTIFICATE").ok_or(ImportError::Encoding("certificate"))?;
+        if kind == AuthorityKind::Machine && has_foreign_algorithm(&certificate) {
+            return Err(ImportError::MachineAlgorithm);
+        }
         let key = decode_key(key)?;
         let stored = StoredAuthority {
             kind,
@@ -95,13 +107,20 @@ impl ServiceAccountKey {
     }
 }
 
+/// It is parsed without the usual limit, which a certificate with ML-DSA exceeds.
+fn has_foreign_algorithm(certificate: &[u8]) -> bool {
+    parse_x509_certificate(certificate)
+        .is_ok_and(|(_, parsed)| RawPublicKey::of(parsed.public_key()).is_none())
+}
+
 fn decode_key(text: &str) -> Result<Zeroizing<Vec<u8>>, ImportError> {
     let key = decode(text, "PRIVATE KEY").ok_or(ImportError::Encoding("key"))?;
-    Ok(if key.len() == SEC1_LENGTH {
-        Zeroizing::new([&P256_PKCS8[..], &key].concat())
-    } else {
-        key
-    })
+    let prefix: &[u8] = match key.len() {
+        P256_SEC1_LENGTH => &P256_PKCS8,
+        P384_SEC1_LENGTH => &P384_PKCS8,
+        _ => &[],
+    };
+    Ok(Zeroizing::new([prefix, &key].concat()))
 }
 
 /// Returns the first block whose label ends in these words.

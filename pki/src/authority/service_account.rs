@@ -19,7 +19,7 @@ pub struct ServiceAccountKey(SigningKey);
 
 #[derive(Clone, PartialEq, Eq)]
 enum SigningKey {
-    P256(PrivateKey),
+    Ecdsa(PrivateKey),
     /// Only that of another distribution. `label` tells PKCS#1 from PKCS#8 in PEM.
     Rsa {
         der: Zeroizing<Vec<u8>>,
@@ -51,13 +51,13 @@ impl fmt::Debug for ServiceAccountKey {
 impl ServiceAccountKey {
     /// A new key from the kernel's randomness.
     pub fn create() -> Self {
-        Self(SigningKey::P256(PrivateKey::generate(KeyAlgorithm::P256)))
+        Self(SigningKey::Ecdsa(PrivateKey::generate(KeyAlgorithm::P256)))
     }
 
     /// The private key as a PEM block.
     pub fn private_pem(&self) -> Zeroizing<String> {
         match &self.0 {
-            SigningKey::P256(key) => key.to_pem(),
+            SigningKey::Ecdsa(key) => key.to_pem(),
             SigningKey::Rsa { der, label, .. } => pem(label, der),
         }
     }
@@ -74,7 +74,7 @@ impl ServiceAccountKey {
 
     fn public_der(&self) -> Vec<u8> {
         match &self.0 {
-            SigningKey::P256(key) => key.public().subject_public_key_info(),
+            SigningKey::Ecdsa(key) => key.public().subject_public_key_info(),
             SigningKey::Rsa { public, .. } => public.subject_public_key_info(),
         }
     }
@@ -83,7 +83,7 @@ impl ServiceAccountKey {
 impl From<ServiceAccountKey> for SecretBytes {
     fn from(key: ServiceAccountKey) -> Self {
         match key.0 {
-            SigningKey::P256(key) => Self(Zeroizing::new(key.pkcs8().to_vec())),
+            SigningKey::Ecdsa(key) => Self(Zeroizing::new(key.pkcs8().to_vec())),
             SigningKey::Rsa { der, .. } => Self(der),
         }
     }
@@ -100,9 +100,10 @@ impl TryFrom<SecretBytes> for ServiceAccountKey {
                 label,
                 public: RsaPublicKey(pair.public_key().as_ref().to_vec()),
             })),
-            Err(_) => {
-                PrivateKey::from_pkcs8(KeyAlgorithm::P256, &der).map(SigningKey::P256).map(Self)
-            }
+            Err(_) => PrivateKey::from_pkcs8(KeyAlgorithm::P384, &der)
+                .or_else(|_| PrivateKey::from_pkcs8(KeyAlgorithm::P256, &der))
+                .map(SigningKey::Ecdsa)
+                .map(Self),
         }
     }
 }

@@ -40,6 +40,7 @@ pub fn public_key_of_request(request: &[u8]) -> Result<SubjectKey, CsrError> {
     let (signature, verification): (_, &dyn VerificationAlgorithm) = match key.algorithm {
         KeyAlgorithm::Ed25519 => (OID_SIG_ED25519, &ED25519),
         KeyAlgorithm::P256 => (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P256_SHA256_ASN1),
+        KeyAlgorithm::P384 => return Err(CsrError::UnsupportedKey),
     };
     if request.signature_algorithm.algorithm != signature {
         return Err(CsrError::UnsupportedKey);

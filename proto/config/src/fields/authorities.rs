@@ -5,7 +5,8 @@ use super::super::{SecretText, kind};
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 
-const KEY: &str = "Its private key: ECDSA P-256 or Ed25519. Only founders need the section.";
+const KEY: &str =
+    "Its private key: ECDSA P-256, ECDSA P-384 or Ed25519. Only founders need the section.";
 
 /// Certificate and key of each authority: machine, etcd, Kubernetes, front proxy.
 pub(in super::super) static PAIRS: [[&Field<Option<SecretText>>; 2]; 4] = [
@@ -24,7 +25,7 @@ table! {
     MACHINE_KEY: Option<SecretText> = Field::required_in_section("machine.ca.key", &kind::PEM)
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::BirthOnly)
-        .doc(KEY);
+        .doc("Its private key: ECDSA P-256 or Ed25519. Only founders need the section.");
 
     ETCD_CRT: Option<SecretText> = Field::required_in_section("cluster.etcd.ca.crt", &kind::PEM)
         .patchable(SAME_FOR_ALL)
@@ -59,5 +60,5 @@ table! {
     SERVICE_ACCOUNT_KEY: Option<SecretText> = Field::required_in_section("cluster.serviceAccount.key", &kind::PEM)
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::BirthOnly)
-        .doc("Key that signs the tokens of ServiceAccounts, instead of a new one: RSA or ECDSA P-256.");
+        .doc("Key that signs the tokens of ServiceAccounts, instead of a new one: RSA, ECDSA P-256 or ECDSA P-384.");
 }
