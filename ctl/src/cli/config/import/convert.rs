@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use muster_config::{NODE_FILE, SourceNode, SourcePlace, SourceValue};
-use muster_pki::authority::{Authority, AuthorityKind, ServiceAccountKey};
+use muster_pki::authority::{Authority, AuthorityKind, ImportError, ServiceAccountKey};
 use muster_types::error::chain;
 use muster_types::{NodeName, Role, Subnet};
 use serde_json::{Value, json};
@@ -131,6 +131,11 @@ impl Machine {
                 authorities.push(read);
                 Ok(())
             });
+            // Talos 1.15 makes such an authority. Its clients are those of Talos's own API, so none needs it.
+            if let Err(error @ ImportError::MachineAlgorithm) = &checked {
+                self.report(&section, Err(format!("{error}; the cluster gets a new one")));
+                continue;
+            }
             checked.map_err(|error| {
                 format!("{}: {}; remove it to get a new one", section.place, chain(&error))
             })?;

@@ -163,6 +163,49 @@ cluster:
     assert_eq!((single.0.len(), single.2.len(), single.3.len()), (5, 3, 6));
 }
 
+/// A document that asks for more than Talos's default must not pass as one that Muster does not need.
+#[test]
+fn only_the_defaults_of_talos_1_15_are_not_needed() {
+    let authentication = |path: &str, jwt: &str| {
+        format!(
+            "kind: KubeAuthenticationConfig, configuration: {{jwt: [{jwt}], anonymous: {{enabled: true,
+              conditions: [{{path: /readyz}}, {{path: {path}}}, {{path: /healthz}}]}}}}"
+        )
+    };
+    let encryption = |more: &str| {
+        format!(
+            "kind: KubeEtcdEncryptionConfig, config: {{resources: [{{resources: [secrets],
+              providers: [{{secretbox: {{keys: [{{name: a, secret: c2VjcmV0}}]}}}}, {more}]}}]}}"
+        )
+    };
+    let reserved = "kind: WorkloadResourceConfig, reserved: {memory: 384Mi}";
+    for (fields, is_lost) in [
+        (reserved, false),
+        (&reserved.replace("384Mi", "2GiB"), true),
+        (&format!("{reserved}, kubepods: {{memory: {{limit: 50%}}}}"), true),
+        ("kind: KubeAuthorizerConfig, name: a, type: RBAC", false),
+        ("kind: KubeAuthorizerConfig, name: a, type: Webhook", true),
+        (&authentication("/livez", ""), false),
+        (&authentication("/version", ""), true),
+        (&authentication("/livez", "{issuer: {url: 'https://a.example'}}"), true),
+        (&encryption("{identity: {}}"), false),
+        (&encryption("{kms: {name: a}}"), true),
+        ("kind: KubeAPIServerCAConfig, acceptedCAs: [a]", false),
+        ("kind: EtcdCAConfig, acceptedCAs: [a]", true),
+        ("kind: EtcdMemberConfig, image: 'registry.k8s.io/etcd:v3.7.5'", false),
+        ("kind: EtcdMemberConfig, listenSubnets: [10.0.0.0/8]", true),
+        ("kind: HostnameConfig, auto: stable", false),
+        ("kind: ResolverConfig, hostDNS: {enabled: true}", false),
+        ("kind: DiskSMARTConfig, interval: 30m0s", true),
+    ] {
+        let text = format!("machine: {{type: controlplane}}\n---\n{{{fields}}}");
+        let mut findings = convert("a", &text).unwrap().findings;
+        findings.retain(|one| one.line > 1);
+        assert!(!findings.is_empty(), "{fields}");
+        assert_eq!(findings.iter().any(Finding::is_loss), is_lost, "{fields}: {findings:?}");
+    }
+}
+
 #[test]
 fn floating_addresses_and_the_endpoint_go_into_the_configuration_of_the_cluster_only() {
     let text = "
@@ -190,9 +233,12 @@ cluster: {controlPlane: {endpoint: 'https://api.example:6443'}}
 /// OpenSSL makes the keys, in the forms that Talos and kubeadm have, and says what their public halves are.
 #[test]
 fn the_key_of_service_accounts_is_kept_and_the_defaults_of_talos_are_no_losses() {
-    for generate in
-        ["genrsa -traditional 2048", "genrsa 2048", "ecparam -name prime256v1 -genkey -noout"]
-    {
+    for generate in [
+        "genrsa -traditional 2048",
+        "genrsa 2048",
+        "ecparam -name prime256v1 -genkey -noout",
+        "ecparam -name secp384r1 -genkey -noout",
+    ] {
         let script = format!(
             "key=$(openssl {generate}); echo \"$key\" | base64 -w0; echo; echo \"$key\" | openssl pkey -pubout"
         );

@@ -1,4 +1,4 @@
-//! The separate documents of Talos 1.12 to 1.14, as patches of its single document `v1alpha1`.
+//! The separate documents of Talos 1.12 to 1.15, as patches of its single document `v1alpha1`.
 //!
 //! Each conversion takes fields out of a document. What is left is reported.
 
@@ -9,10 +9,15 @@ use serde_json::{Value, json};
 
 use super::finding::{Finding, NOT_CONVERTED, NOT_NEEDED};
 use super::merge::is_deletion;
+use super::remarks;
 
 /// Fields that only have another path: kind, field, and path in `v1alpha1`.
-const MOVED: [(&str, &str, &str); 30] = [
+const MOVED: [(&str, &str, &str); 36] = [
     ("EnvironmentConfig", "variables", "machine.env"),
+    ("EtcdMemberConfig", "advertisedSubnets", "cluster.etcd.advertisedSubnets"),
+    ("EtcdMemberConfig", "extraArgs", "cluster.etcd.extraArgs"),
+    ("EtcdMemberConfig", "image", "cluster.etcd.image"),
+    ("HostnameConfig", "auto", "machine.features.stableHostname"),
     ("HostnameConfig", "hostname", "machine.network.hostname"),
     ("KubeAPIServerConfig", "certExtraSANs", "cluster.apiServer.certSANs"),
     ("KubeAPIServerConfig", "extraArgs", "cluster.apiServer.extraArgs"),
@@ -34,21 +39,20 @@ const MOVED: [(&str, &str, &str); 30] = [
     ("KubeSchedulerConfig", "extraArgs", "cluster.scheduler.extraArgs"),
     ("KubeSchedulerConfig", "image", "cluster.scheduler.image"),
     ("KubeletConfig", "clusterDNS", "machine.kubelet.clusterDNS"),
+    (
+        "KubeletConfig",
+        "defaultRuntimeSeccompProfileEnabled",
+        "machine.kubelet.defaultRuntimeSeccompProfileEnabled",
+    ),
     ("KubeletConfig", "extraArgs", "machine.kubelet.extraArgs"),
     ("KubeletConfig", "image", "machine.kubelet.image"),
+    ("ResolverConfig", "hostDNS", "machine.features.hostDNS"),
     ("ResolverConfig", "searchDomains.domains", "machine.network.searchDomains"),
     ("SysctlConfig", "params", "machine.sysctls"),
     ("SysfsConfig", "params", "machine.sysfs"),
     ("TimeSyncConfig", "ntp.servers", "machine.time.servers"),
     ("UnattendedInstallConfig", "installer.image", "machine.install.image"),
     ("UnattendedInstallConfig", "provisioning.wipe", "machine.install.wipe"),
-];
-
-/// Documents whose purpose Muster serves in its own way.
-const BUILT_IN: [(&str, &str); 3] = [
-    ("DiscoveryIdentityConfig", "nodes find each other without a service"),
-    ("DiscoveryServiceConfig", "nodes find each other without a service"),
-    ("KubePrismConfig", "every node has the API at 127.0.0.1:7445"),
 ];
 
 /// Options of a bond with the same name in both forms.
@@ -116,7 +120,7 @@ pub(crate) fn as_patches(
     findings: &mut Vec<Finding>,
 ) -> Vec<SourceNode> {
     let Some(kind) = kind_of(document) else { return vec![document.clone()] };
-    if let Some((_, how)) = BUILT_IN.iter().find(|(known, _)| *known == kind) {
+    if let Some(how) = remarks::built_in(kind, document) {
         findings.push(Finding::new(&document.place, NOT_NEEDED, how));
         return Vec::new();
     }
@@ -126,13 +130,7 @@ pub(crate) fn as_patches(
         conversion.put(to, value);
     }
     if !conversion.convert(kind) && MOVED.iter().all(|(known, ..)| *known != kind) {
-        let is_vip = kind.ends_with("VIPConfig");
-        let why = if is_vip {
-            "Muster moves an address by ARP, and calls no cloud"
-        } else {
-            "Muster has no such document"
-        };
-        findings.push(Finding::unknown(&document.place, why));
+        findings.push(Finding::unknown(&document.place, remarks::missing(kind)));
         return Vec::new();
     }
     let Conversion { mut left, patches, .. } = conversion;
@@ -180,7 +178,6 @@ impl Conversion<'_> {
                 let vip = self.mapping(&[("name", "ip")]);
                 self.put_item("machine.network.interfaces", below(vip, "vip"));
             }
-            "HostnameConfig" => self.take_if("auto", |_| true),
             "ResolverConfig" => {
                 let servers = self.pluck("nameservers", "address");
                 self.put("machine.network.nameservers", servers);
@@ -218,6 +215,7 @@ impl Conversion<'_> {
             "KubeFlannelCNIConfig" => {
                 self.put("cluster.network.cni.name", Some(self.constant(&"flannel".into())));
             }
+            "EtcdCAConfig" => self.authority("cluster.etcd.ca"),
             "KubeAPIServerCAConfig" => self.authority("cluster.ca"),
             "KubeAggregatorCAConfig" => self.authority("cluster.aggregatorCA"),
             "KubeServiceAccountConfig" => {
@@ -339,11 +337,14 @@ impl Conversion<'_> {
         }
     }
 
-    /// Converts a configuration whose only key is one of secretbox, for Secrets.
+    /// Converts a configuration whose only key is one of secretbox, for Secrets. Muster reads plain ones too.
     fn encryption_key(&mut self) {
         let config = self.left.at("config.resources").map_or_default(SourceNode::json);
         let secret = &config[0]["providers"][0]["secretbox"]["keys"][0]["secret"];
-        let is_only = config.to_string().matches("\"secret\":").count() == 1;
+        let providers = config[0]["providers"].as_array().map_or(&[][..], Vec::as_slice);
+        let is_only = config[1].is_null()
+            && config[0]["providers"][0]["secretbox"]["keys"][1].is_null()
+            && providers.iter().skip(1).all(|other| other.get("identity").is_some());
         if is_only && secret.is_string() && config[0]["resources"] == json!(["secrets"]) {
             self.left.take("config");
             self.put("cluster.secretboxEncryptionSecret", Some(self.constant(secret)));

@@ -5,4 +5,5 @@ pub(super) mod finding;
 pub(super) mod inherit;
 pub(super) mod layer;
 pub(super) mod merge;
+mod remarks;
 pub(super) mod settings;

@@ -16,7 +16,7 @@ use super::merge::merge;
 pub(crate) type Fields = BTreeMap<String, Value>;
 
 /// Fields whose purpose Muster serves in its own way.
-const BUILT_IN: [(&str, &str); 22] = [
+const BUILT_IN: [(&str, &str); 23] = [
     ("version", "Muster's documents have none"),
     ("persist", "the configuration is always kept"),
     ("machine.token", "node.yaml has a new, longer token"),
@@ -29,6 +29,7 @@ const BUILT_IN: [(&str, &str); 22] = [
     ("cluster.token", "kubelet gets its certificates from Muster"),
     ("machine.certSANs", "musterctl knows a node by its key, under any name"),
     ("machine.features.apidCheckExtKeyUsage", "Muster always checks it"),
+    ("machine.features.trustdCheckExtKeyUsage", "nodes get their certificates without trustd"),
     ("machine.features.stableHostname", "a node keeps its name"),
     ("machine.features.diskQuotaSupport", "kubelet measures the disk space of pods without it"),
     ("machine.features.hostDNS", "every node runs a DNS cache for its pods"),
