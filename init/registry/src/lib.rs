@@ -61,6 +61,11 @@ pub enum RegistryError {
     #[error("the transfer of {reference} failed: {why}\ntry: again")]
     Transfer { reference: String, why: String },
     #[error(
+        "the registry {0} does not say where to upload: its answer has no header Location\n\
+         try: check whether a proxy in front of the registry removes that header"
+    )]
+    NoUploadAddress(String),
+    #[error(
         "{0} is not a release of Muster, but a container image or another artifact\n\
          try: a reference that `musterctl release push` has written; `musterctl upgrade --os` updates the OS"
     )]
@@ -219,8 +224,9 @@ impl Registry {
     /// Uploads a release for each architecture, and then their index. Returns the digest of the index.
     pub async fn push(&self, releases: Vec<(Architecture, File)>) -> Result<String, RegistryError> {
         let config = descriptor(EMPTY_TYPE, EMPTY);
-        let pushed = self.client.push_blob(&self.reference, EMPTY, &digest_of(EMPTY)).await;
-        pushed.map_err(self.failed())?;
+        let digest = digest_of(EMPTY);
+        let pushed = self.client.push_blob(&self.reference, EMPTY, &digest).await;
+        self.confirm_blob(pushed, &digest).await?;
         let mut manifests = Vec::new();
         for (architecture, file) in releases {
             let layer = self.push_layer(file).await?;
@@ -246,8 +252,25 @@ impl Registry {
         let digest = format!("sha256:{}", HEXLOWER.encode(hash.finish().as_ref()));
         let body = stream::iter(chunks(file).map(|chunk| Ok(chunk?.into())));
         let pushed = self.client.push_blob_stream(&self.reference, body, &digest, Some(size)).await;
-        pushed.map_err(self.failed())?;
+        self.confirm_blob(pushed, &digest).await?;
         Ok(json!({ "mediaType": LAYER_TYPE, "digest": digest, "size": size }))
+    }
+
+    /// Judges the upload of a blob. An upload needs the header `Location` at its start, but not at its end.
+    /// oci-client gives the same error for both, so the registry must say whether it has the blob.
+    async fn confirm_blob(
+        &self,
+        pushed: Result<String, OciDistributionError>,
+        digest: &str,
+    ) -> Result<(), RegistryError> {
+        if !matches!(pushed, Err(OciDistributionError::RegistryNoLocationError)) {
+            return pushed.map(drop).map_err(self.failed());
+        }
+        if self.client.blob_exists(&self.reference, digest).await.map_err(self.failed())? {
+            Ok(())
+        } else {
+            Err(RegistryError::NoUploadAddress(self.reference.registry().to_owned()))
+        }
     }
 
     /// Uploads a manifest by its digest, or the index under the tag. Returns its descriptor.
@@ -262,9 +285,18 @@ impl Registry {
             _ => self.reference.clone_with_digest(digest_of(&bytes)),
         };
         let header = kind.parse().expect("a media type is a header's value");
-        self.client.push_manifest_raw(&target, bytes, header).await.map_err(self.failed())?;
+        let pushed = self.client.push_manifest_raw(&digest_as_tag(target), bytes, header).await;
+        pushed.map_err(self.failed())?;
         Ok(described)
     }
+}
+
+/// Moves a reference's digest into the place of its tag. The URL of the manifest stays the same, so no tag is created.
+/// If the answer to an upload has no `Location`, as from Amazon ECR, oci-client 0.20 panics unless that URL ends with the tag.
+fn digest_as_tag(reference: Reference) -> Reference {
+    let Some(digest) = reference.digest() else { return reference };
+    let registry = reference.registry().to_owned();
+    Reference::with_tag(registry, reference.repository().to_owned(), digest.to_owned())
 }
 
 fn chunks(mut file: impl io::Read) -> impl Iterator<Item = io::Result<Vec<u8>>> {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::{CommandOutput, binary, output_of};
@@ -11,22 +12,27 @@ use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario}
 use muster_types::VERSION;
 use serde_json::json;
 
-const REGISTRY: &str = "127.0.0.1:5000";
-const PASSWORD: &str = "correct-horse";
+pub(super) const REGISTRY: &str = "127.0.0.1:5000";
+pub(super) const PASSWORD: &str = "correct-horse";
 const OPTIONS: &str = "--settle 1s --allow-outage";
 
-/// Runs `musterctl` in the operator's directory, which is also its home.
-fn ctl(cluster: &LabCluster, line: &str) -> Result<CommandOutput> {
+pub(super) fn ctl(cluster: &LabCluster, line: &str) -> Result<CommandOutput> {
+    output_of(&mut ctl_command(cluster, line)?)
+}
+
+/// Returns `musterctl` in the operator's directory, which is also its home.
+pub(super) fn ctl_command(cluster: &LabCluster, line: &str) -> Result<Command> {
     let home = cluster.operator.dir();
     let mut command = cluster.operator.client(binary("musterctl")?);
     command.args(line.split(' ')).arg("-e").arg(cluster.node("cp-1").host.ip().to_string());
     command.current_dir(home).env_clear().env("HOME", home).env("TMPDIR", home.join("tmp"));
     command.env("MUSTER_CONFIG", home.join("contexts")).env("SSL_CERT_FILE", home.join("ca.pem"));
-    output_of(command.env("PATH", format!("{}:/usr/bin:/bin", home.display())))
+    command.env("PATH", format!("{}:/usr/bin:/bin", home.display()));
+    Ok(command)
 }
 
 /// Builds `NAME.release`, whose `musterd` is a script that starts the present one.
-fn build_own(cluster: &LabCluster, name: &str, version: &str) -> Result<()> {
+pub(super) fn build_own(cluster: &LabCluster, name: &str, version: &str) -> Result<()> {
     let musterd = DaemonVersion::Current.musterd()?;
     // It must not compress to a file that still fits on a full disk.
     let noise = |number: u32| BuildHasherDefault::<DefaultHasher>::default().hash_one(number);
@@ -37,7 +43,7 @@ fn build_own(cluster: &LabCluster, name: &str, version: &str) -> Result<()> {
 }
 
 /// Builds `other.release`, whose `musterd` has the ELF header of another architecture. Returns its name.
-fn build_other(cluster: &LabCluster) -> Result<&'static str> {
+pub(super) fn build_other(cluster: &LabCluster) -> Result<&'static str> {
     let (name, machine) =
         if cfg!(target_arch = "x86_64") { ("aarch64", 183) } else { ("x86_64", 62) };
     let directory = cluster.operator.dir().join("other");
@@ -134,7 +140,11 @@ fn a_new_cluster_is_upgraded_by_one_command_and_bad_input_changes_nothing() {
 }
 
 /// Starts a registry that asks for a password. Both registries have the same storage.
-fn start_registry(cluster: &LabCluster, address: &str, has_tls: bool) -> Result<LabProcess> {
+pub(super) fn start_registry(
+    cluster: &LabCluster,
+    address: &str,
+    has_tls: bool,
+) -> Result<LabProcess> {
     let path = |name: &str| cluster.operator.dir().join(name);
     let mut config = json!({
         "version": "0.1",
@@ -159,7 +169,7 @@ fn start_registry(cluster: &LabCluster, address: &str, has_tls: bool) -> Result<
 }
 
 /// Runs a shell script on the operator's machine.
-fn shell(cluster: &LabCluster, script: &str) -> Result<String> {
+pub(super) fn shell(cluster: &LabCluster, script: &str) -> Result<String> {
     let mut command = cluster.operator.client("sh");
     output_of(command.args(["-ec", script]).current_dir(cluster.operator.dir()))?.success()
 }
