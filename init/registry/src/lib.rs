@@ -354,7 +354,7 @@ fn classify(
     use OciErrorCode::{Denied, ManifestUnknown, NameUnknown, NotFound, Unauthorized};
     let status = match error {
         OciDistributionError::UnauthorizedError { .. }
-        | OciDistributionError::AuthenticationFailure(_) => 401,
+        | OciDistributionError::AuthenticationFailure { .. } => 401,
         OciDistributionError::ServerError { code, .. } => *code,
         OciDistributionError::RegistryError { envelope, .. } => {
             match envelope.errors.first().map(|first| &first.code) {

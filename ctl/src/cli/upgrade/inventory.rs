@@ -81,7 +81,7 @@ impl Inventory {
         for member in reply.members {
             let version = member.version.parse().ok();
             self.programs.push(InstalledProgram {
-                node: member.name,
+                node: member.node,
                 program: Project::Etcd.program(),
                 version,
             });
