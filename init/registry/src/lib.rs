@@ -1,8 +1,10 @@
 //! Releases in an OCI registry: an artifact whose one layer is the release file, and an index of these by architecture.
 
+mod probe;
+
+use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
@@ -14,7 +16,7 @@ use muster_release::{Architecture, CHUNK};
 use muster_types::error::chain;
 use muster_types::text::sanitize_within;
 use oci_client::Client;
-use oci_client::client::{ClientConfig, ClientProtocol};
+use oci_client::client::ClientConfig;
 use oci_client::errors::{OciDistributionError, OciErrorCode};
 use oci_client::manifest::{
     IMAGE_CONFIG_MEDIA_TYPE, IMAGE_DOCKER_CONFIG_MEDIA_TYPE, ImageIndexEntry,
@@ -23,6 +25,8 @@ use oci_client::manifest::{
 use oci_client::secrets::RegistryAuth;
 pub use oci_client::{Reference, RegistryOperation};
 use serde_json::{Value, json};
+
+use self::probe::probe;
 
 const ARTIFACT_TYPE: &str = "application/vnd.muster.release.v1";
 const LAYER_TYPE: &str = "application/vnd.muster.release.v1.tar";
@@ -49,6 +53,11 @@ pub enum RegistryError {
     Reference(String),
     #[error("{registry} refuses the request {credentials}\ntry: docker login {registry}")]
     Denied { registry: String, credentials: String },
+    #[error(
+        "the registry {0} names a token service that has no TLS or no valid URL\n\
+         try: give the registry's realm an https:// URL, or the registry's own address"
+    )]
+    TokenService(String),
     #[error(
         "the registry has no {0}\ntry: check the name and the tag, or `musterctl release push`"
     )]
@@ -103,11 +112,6 @@ pub fn parse_reference(text: &str) -> Result<Reference, RegistryError> {
     reference.ok_or_else(|| RegistryError::Reference(text.to_owned()))
 }
 
-fn is_loopback(registry: &str) -> bool {
-    let host = registry.split(':').next().unwrap_or_default();
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-}
-
 /// Returns the name that OCI has for an architecture.
 const fn platform(architecture: Architecture) -> &'static str {
     match architecture {
@@ -146,34 +150,29 @@ impl Registry {
         let auth = login.map_or(RegistryAuth::Anonymous, |(user, password)| {
             RegistryAuth::Basic(user, password)
         });
-        let attempt = async |protocol| {
-            let client = Client::try_from(ClientConfig {
-                protocol,
-                // Some registries take no chunks, or only large ones.
-                use_monolithic_push: true,
-                connect_timeout: Some(TIMEOUT),
-                // This limit would count the whole time of an upload.
-                read_timeout: (operation == RegistryOperation::Pull).then_some(TIMEOUT),
-                ..ClientConfig::default()
-            })?;
-            client.auth(&reference, &auth, operation).await.map(|_| client)
+        let unreachable = |error: &(dyn Error + 'static)| RegistryError::Unreachable {
+            registry: reference.registry().to_owned(),
+            why: sanitize_within(&chain(error), MAX_REASON),
         };
-        let mut client =
-            attempt(if plain_http { ClientProtocol::Http } else { ClientProtocol::Https }).await;
-        if let Err(error @ OciDistributionError::RequestError(_)) = &client
-            && is_loopback(reference.registry())
-            && !chain(error).contains("invalid peer certificate")
-        {
-            client = attempt(ClientProtocol::Http).await;
-        }
-        match client {
-            Ok(client) => Ok(Self { client, reference, auth, credentials }),
-            Err(error @ OciDistributionError::RequestError(_)) => Err(RegistryError::Unreachable {
-                registry: reference.registry().to_owned(),
-                why: sanitize_within(&chain(&error), MAX_REASON),
-            }),
-            Err(error) => Err(classify(&error, &reference, &credentials)),
-        }
+        let failed = |error: OciDistributionError| match error {
+            OciDistributionError::RequestError(_) => unreachable(&error),
+            _ => classify(&error, &reference, &credentials),
+        };
+        let host = reference.resolve_registry();
+        let access = probe(host, plain_http).await.map_err(|error| unreachable(&error))?;
+        let config = ClientConfig {
+            protocol: access.protocol,
+            trusted_token_origins: [(host.to_owned(), access.token_origins)].into(),
+            // Some registries take no chunks, or only large ones.
+            use_monolithic_push: true,
+            connect_timeout: Some(TIMEOUT),
+            // This limit would count the whole time of an upload.
+            read_timeout: (operation == RegistryOperation::Pull).then_some(TIMEOUT),
+            ..ClientConfig::default()
+        };
+        let client = Client::try_from(config).map_err(failed)?;
+        client.auth(&reference, &auth, operation).await.map_err(failed)?;
+        Ok(Self { client, reference, auth, credentials })
     }
 
     fn failed(&self) -> impl Fn(OciDistributionError) -> RegistryError {
@@ -353,8 +352,12 @@ fn classify(
 ) -> RegistryError {
     use OciErrorCode::{Denied, ManifestUnknown, NameUnknown, NotFound, Unauthorized};
     let status = match error {
+        OciDistributionError::UntrustedTokenRealm { .. } => {
+            return RegistryError::TokenService(reference.registry().to_owned());
+        }
+        // Any other status is a fault of the token service, and says nothing about the login or the release.
         OciDistributionError::UnauthorizedError { .. }
-        | OciDistributionError::AuthenticationFailure { .. } => 401,
+        | OciDistributionError::AuthenticationFailure { status: 400..=403, .. } => 401,
         OciDistributionError::ServerError { code, .. } => *code,
         OciDistributionError::RegistryError { envelope, .. } => {
             match envelope.errors.first().map(|first| &first.code) {
@@ -391,13 +394,5 @@ mod tests {
         for text in ["m.release", "m:1", "dist/m:1", "dist.2/m.release", "./a/m:1", "/a.b/m:1"] {
             assert!(parse_reference(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn only_loopback_may_lack_tls() {
-        assert!(["localhost", "localhost:5000", "127.0.0.2:1"].into_iter().all(is_loopback));
-        assert!(
-            !["127.0.0.1.example", "localhost.example:1", "10.0.0.1"].into_iter().any(is_loopback)
-        );
     }
 }

@@ -10,7 +10,7 @@ use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::lab::{Lab, LabProcess};
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 use muster_types::VERSION;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(super) const REGISTRY: &str = "127.0.0.1:5000";
 pub(super) const PASSWORD: &str = "correct-horse";
@@ -145,11 +145,22 @@ pub(super) fn start_registry(
     address: &str,
     has_tls: bool,
 ) -> Result<LabProcess> {
+    let passwords = cluster.operator.dir().join("htpasswd");
+    let auth = json!({ "htpasswd": { "realm": "lab", "path": passwords } });
+    start_registry_with(cluster, address, has_tls, &auth)
+}
+
+pub(super) fn start_registry_with(
+    cluster: &LabCluster,
+    address: &str,
+    has_tls: bool,
+    auth: &Value,
+) -> Result<LabProcess> {
     let path = |name: &str| cluster.operator.dir().join(name);
     let mut config = json!({
         "version": "0.1",
         "storage": { "filesystem": { "rootdirectory": path("registry") } },
-        "auth": { "htpasswd": { "realm": "lab", "path": path("htpasswd") } },
+        "auth": auth,
         "http": { "addr": address },
     });
     if has_tls {
@@ -196,7 +207,7 @@ tar -cf layer.tar config.json
 call -X PUT -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' $base/manifests/image -d \
   "{\"schemaVersion\":2,\"config\":$(push config.json config.v1+json),\"layers\":[$(push layer.tar layer.v1.tar)]}""#;
 
-const CERTIFICATES: &str = "
+pub(super) const CERTIFICATES: &str = "
 new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
 $new -subj /CN=other -keyout other.key -out ca.pem
 $new -subj /CN=lab -keyout lab.key -out lab.pem
