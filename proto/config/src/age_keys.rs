@@ -149,7 +149,7 @@ mod tests {
     use muster_types::Role;
 
     use super::*;
-    use crate::tests::{parse, template, template_with};
+    use crate::tests::{parse, template_with};
     use crate::{ClusterConfig, plan};
 
     /// An example of age's own documentation.
@@ -182,7 +182,7 @@ mod tests {
             format!("{{match: {{mac: '52:54:00:12:34:56'}}, patch: {{machine: {{{section}}}}}}}");
         [
             template_with("\nmachine:\n", &format!("\nmachine:\n  {section}\n")),
-            format!("{}\npatches: [{patch}]\n", template().render().as_str()),
+            template_with("\npatches:\n", &format!("\npatches:\n  - {patch}\n")),
         ]
     }
 
