@@ -221,7 +221,12 @@ impl RawPublicKey {
             return None;
         };
         let key = &info.subject_public_key;
-        (key.unused_bits == 0).then(|| Self { algorithm, bytes: key.data.to_vec() })
+        // AWS-LC also reads compressed points and nested structures, which Go does not read in a certificate.
+        let is_plain = match algorithm {
+            KeyAlgorithm::Ed25519 => key.data.len() == 32,
+            _ => key.data.len() == 65 && key.data[0] == 4,
+        };
+        (is_plain && key.unused_bits == 0).then(|| Self { algorithm, bytes: key.data.to_vec() })
     }
 }
 

@@ -45,7 +45,7 @@ pub enum ImportError {
     SharedKey,
     #[error("Muster's own API takes an authority with ECDSA P-256 or Ed25519 only")]
     MachineAlgorithm,
-    #[error("the key is not ECDSA P-256, ECDSA P-384, or RSA of 2048 to 4096 bits")]
+    #[error("the key is not ECDSA P-256, ECDSA P-384, or RSA of 2048 to 8192 bits")]
     SigningKey,
 }
 

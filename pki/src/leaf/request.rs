@@ -64,6 +64,30 @@ mod tests {
     }
 
     #[test]
+    fn a_request_with_a_compressed_point_is_refused() {
+        struct Compressed(crate::key::ParsedSigningKey, Vec<u8>);
+        impl rcgen::PublicKeyData for Compressed {
+            fn der_bytes(&self) -> &[u8] {
+                &self.1
+            }
+            fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+                self.0.algorithm()
+            }
+        }
+        impl rcgen::SigningKey for Compressed {
+            fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+                self.0.sign(message)
+            }
+        }
+        let key = PrivateKey::generate(KeyAlgorithm::P256);
+        let point = key.public().bytes;
+        let compressed = [&[2 + point[64] % 2], &point[1..33]].concat();
+        let request = rcgen::CertificateParams::default()
+            .serialize_request(&Compressed(key.signer(), compressed));
+        assert!(public_key_of_request(request.unwrap().der()).is_err());
+    }
+
+    #[test]
     fn a_request_that_its_key_did_not_sign_is_refused() {
         let mut request = KeyPair::generate().request();
         let last = request.len() - 1;
