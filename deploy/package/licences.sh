@@ -9,6 +9,8 @@ stage_licences() {
   cp LICENSE "$doc/copyright"
   cp CHANGELOG.md "$doc"
   cp -rL "$components/licenses" "$doc/licenses/components"
+  # No download of catatonit has the whole text of its licence.
+  cp /usr/share/common-licenses/GPL-2 "$doc/licenses/components/GPL-2.0.txt"
   cargo tree --locked --target "$target" --edges normal --prefix none --format '{p}' \
     "${packages[@]/#/--package=}" | cut -d ' ' -f 1,2 | sort -u >"$work/linked"
   cargo metadata --locked --format-version 1 --filter-platform "$target" |

@@ -31,8 +31,8 @@ pub(crate) enum ComponentError {
     Unknown { what: String, url: String, why: String },
     #[error(
         "cannot ask upstream for its versions; nothing was changed\n  {url}: {why}\n\
-         try: the command again. To repeat an earlier build, give its lock file to --lock of the build script, \
-         or to --from of `musterctl components fetch`"
+         try: the command again. Without internet, name mirrors with --kubernetes-mirror, --github-mirror and --helm-mirror. \
+         To repeat an earlier build, give its lock file to --lock of the build script, or to --from of the fetch"
     )]
     Unreachable { url: String, why: String },
     #[error("the mirror {0}")]

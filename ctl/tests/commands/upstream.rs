@@ -43,7 +43,8 @@ fn publish(user: &TestUser, patches: u32) -> [(&'static str, ProgramVersion); 6]
     write(user, &format!("release/stable-1.{}.txt", KNOWN.minor), format!("v{kubernetes}\n"));
     let release = |repository: &str, version| format!("{repository}/releases/download/v{version}");
     let of_runc = release("opencontainers/runc", runc);
-    write(user, &format!("{of_runc}/runc.{ARCH}"), fs::read("/bin/true").unwrap());
+    let program = format!("{of_runc}/runc.{ARCH}");
+    write(user, &program, [fs::read("/bin/true").unwrap(), runc.to_string().into()].concat());
     let mut checksums = vec![
         format!("{}/SHA256SUMS", release("etcd-io/etcd", etcd)),
         format!(
@@ -61,7 +62,7 @@ fn publish(user: &TestUser, patches: u32) -> [(&'static str, ProgramVersion); 6]
     for name in muster_types::kubernetes::PROGRAMS.into_iter().chain(["kubectl", "kubeadm"]) {
         checksums.push(format!("release/v{kubernetes}/bin/linux/{ARCH}/{name}.sha256"));
     }
-    let sum = shell(user, "sha256sum /bin/true");
+    let sum = shell(user, &format!("sha256sum mirror/{program}"));
     for path in checksums {
         write(user, &path, &sum[..64]);
     }

@@ -157,6 +157,13 @@ fn patches_are_reported_and_rolled_out(
     };
     let last = rollouts()?;
     upgrade(cluster, MIRRORS)?.success()?;
+    // Neither a mirror that is behind nor one that is down takes the cluster back.
+    let (minor, older) = (first[0].1.minor, first[0].1);
+    fs::write(mirror.join(format!("release/stable-1.{minor}.txt")), format!("v{older}"))?;
+    upgrade(cluster, MIRRORS)?.success()?;
+    let down = MIRRORS.replace(":8000", ":1");
+    ensure!(upgrade(cluster, &down)?.code == Some(1));
+    upgrade(cluster, &format!("--to 1.{minor} {down}"))?.success()?;
     ensure!(!last.is_null() && rollouts()? == last, "a rollout without a patch, after {last}");
     Ok(())
 }
@@ -208,7 +215,9 @@ fn a_lock_file_repeats_a_fetch(cluster: &LabCluster, mirror: &Path, next: u32) -
             .run(&format!("components fetch {} --only kube-proxy,etcd {options}", to.display()))?
             .success()
     };
-    fetch(&first, format!("--kubernetes stable {MIRRORS}"))?;
+    // A new cluster would get a later minor version of etcd.
+    let etcd = latest_etcd_patch(version_of(&prepared(), "etcd")?);
+    fetch(&first, format!("--kubernetes stable --etcd {etcd} {MIRRORS}"))?;
     let marker = mirror.join("release/stable.txt");
     let label = fs::read(&marker)?;
     fs::write(&marker, "v1.99.0")?;

@@ -1,7 +1,7 @@
 //! The versions of the components that the nodes of a cluster run.
 
 use muster_messages::operator::{EtcdStatusRequest, KubernetesNode};
-use muster_release::ProgramVersion;
+use muster_release::{ProgramVersion, Version};
 use muster_types::kubernetes::{API_SERVER, CONTAINERD, KUBELET};
 
 use super::steps::Running;
@@ -97,6 +97,18 @@ impl Inventory {
     /// Returns the cluster's minor version of Kubernetes. During an upgrade, that is the new one.
     pub(super) fn minor(&self) -> Result<u32, UnknownVersions> {
         self.api_servers.iter().map(|version| version.minor).max().ok_or(UnknownVersions)
+    }
+
+    /// Returns a version of Kubernetes, or the one that runs if that is a later patch version. A mirror may be behind.
+    pub(super) fn at_least_running(&self, kubernetes: Version) -> Version {
+        let found = ProgramVersion::from(&kubernetes);
+        let later = self
+            .versions(KUBELET)
+            .filter(|own| own.series() == found.series() && *own > found)
+            .max();
+        later.map_or(kubernetes, |own| {
+            Version::new(own.major.into(), own.minor.into(), own.patch.into())
+        })
     }
 
     /// Returns the versions from which an upgrade starts.

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_messages::operator::Release;
 use muster_messages::operator::disruption::Upgrade as ToRelease;
-use muster_release::version_rules::{KUBERNETES_MINORS, end_of_life};
+use muster_messages::operator::{Member, Release};
+use muster_release::version_rules::end_of_life;
 use muster_release::{Architecture, ProgramVersion, Version, is_kubernetes_only};
 use muster_types::kubernetes::KUBELET;
 
@@ -14,7 +14,7 @@ use super::inventory::Inventory;
 use super::target::{Target, TargetError};
 use super::{UpgradeOptions, plan, preflight};
 use crate::cli::confirm::confirm;
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
 use crate::cli::release::{Build, list_releases};
 use crate::cli::rollout::Start;
@@ -48,6 +48,19 @@ pub(crate) struct UpgradeKubernetes {
     upstream: Upstream,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "only a part of the cluster runs Kubernetes 1.{0}, so patches alone are not possible; nothing was changed\n\
+     try: musterctl upgrade-k8s --to 1.{0}"
+)]
+struct MixedMinors(u32);
+
+impl CommandError for MixedMinors {
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Failed
+    }
+}
+
 impl UpgradeKubernetes {
     pub(crate) async fn run(
         self,
@@ -66,25 +79,31 @@ impl UpgradeKubernetes {
             let upgrade = ToRelease { kubernetes: version.to_string(), ..upgrade.clone() };
             Box::pin(plan::run_kept((upgrade, start.clone().watching()), api, out)).await
         };
-        if let Some(ImportedKubernetes { version, is_pending: true }) = &imported {
+        if let Some(ImportedKubernetes { version, is_pending: true, .. }) = &imported {
             return run_kept(version, api, out).await;
         }
         let inventory = inventory.with_etcd(api).await?;
         let running = inventory.running()?;
-        let choice = to.unwrap_or(KubernetesChoice::Minor(inventory.minor()?));
-        let known = inventory.minor()?.max(*KUBERNETES_MINORS.end());
-        let wanted = upstream.resolve(&choice, known);
+        let minor = inventory.minor()?;
+        if to.is_none() && inventory.versions(KUBELET).any(|own| own.minor != minor) {
+            return Err(MixedMinors(minor).into());
+        }
+        let choice = to.unwrap_or(KubernetesChoice::Minor(minor));
         let (nodes, _) = ask_nodes(api).await?;
         let architecture = preflight::architecture(&nodes, upgrade.architecture.parse().ok())?;
         let architecture = architecture.unwrap_or(Architecture::X86_64);
-        let found = wanted.map_err(Into::into).and_then(|kubernetes| {
-            Target::find(kubernetes, upgrades_etcd, &inventory, &upstream, architecture)
-        });
+        let found = Target::find(&choice, upgrades_etcd, &inventory, &upstream, architecture);
         let target = match (found, imported) {
-            (Err(TargetError::Upstream(error)), Some(kept)) => {
-                let why = error.to_string();
-                print_notice(&format!("warning: there may be newer patches: {why}"));
-                return run_kept(&kept.version, api, out).await;
+            // A cluster without internet gets all its versions as releases.
+            (Err(TargetError::Upstream(ComponentError::Unreachable { url, why })), Some(kept)) => {
+                print_notice(&format!(
+                    "warning: cannot ask upstream for newer patches: {url}: {why}"
+                ));
+                if kept.is_unfinished {
+                    return run_kept(&kept.version, api, out).await;
+                }
+                out.note("The cluster keeps no newer release, so nothing was changed.");
+                return Start::show_only(None, out);
             }
             (found, _) => found?,
         };
@@ -125,22 +144,28 @@ impl UpgradeKubernetes {
             return Ok(None);
         };
         let members = api.list_members_with_releases().await?.members;
-        let is_unfinished = Some(&release.version) == latest.as_ref()
-            && members.iter().any(|member| member.release != release.version);
+        let lacks_it =
+            |member: &Member| !member.release.is_empty() && member.release != release.version;
         let kubernetes = ProgramVersion::from(&version);
+        let is_unfinished = Some(&release.version) == latest.as_ref()
+            && members.iter().any(lacks_it)
+            && inventory.versions(KUBELET).all(|own| own <= kubernetes);
         let is_exact = matches!(choice, KubernetesChoice::Exact(_));
         let changes = |own: ProgramVersion| own < kubernetes || is_exact && own != kubernetes;
-        let is_current = inventory.versions(KUBELET).all(|own| own <= kubernetes);
-        let is_pending = inventory.versions(KUBELET).any(changes) || is_unfinished && is_current;
-        Ok(Some(ImportedKubernetes { version, is_pending }))
+        // One of this command may have been rolled back, and upstream may have the fix.
+        let is_pending =
+            inventory.versions(KUBELET).any(changes) || is_unfinished && !is_own(release);
+        Ok(Some(ImportedKubernetes { version, is_pending, is_unfinished }))
     }
 }
 
 /// A version of Kubernetes in a release that the cluster keeps.
 struct ImportedKubernetes {
     version: Version,
-    /// The nodes do not run that release yet. Otherwise upstream may have newer patches.
+    /// That release is rolled out without a question to upstream.
     is_pending: bool,
+    /// It is the last one that was imported, and some nodes do not run it.
+    is_unfinished: bool,
 }
 
 /// Carries out the steps.

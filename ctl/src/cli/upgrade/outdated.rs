@@ -50,8 +50,8 @@ impl Outdated {
         let architecture = nodes.iter().find_map(|node| node.architecture.parse().ok());
         let architecture = architecture.unwrap_or(Architecture::X86_64);
         let minor = inventory.minor()?;
-        let kubernetes = self.upstream.resolve(&KubernetesChoice::Minor(minor), minor)?;
-        let target = Target::find(kubernetes, false, &inventory, &self.upstream, architecture)?;
+        let choice = KubernetesChoice::Minor(minor);
+        let target = Target::find(&choice, false, &inventory, &self.upstream, architecture)?;
         let comparison = Comparison::of(&inventory, target.components());
         out.show(&comparison)?;
         comparison.verdict()

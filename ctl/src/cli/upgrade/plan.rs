@@ -113,8 +113,10 @@ async fn running_versions(
 pub(super) async fn kubernetes_nodes(
     api: &mut ApiClient,
 ) -> Result<Vec<KubernetesNode>, CallError> {
-    let request = 
-        KubernetesStatusRequest { with_program_versions: true, ..KubernetesStatusRequest::default() };
+    let request = KubernetesStatusRequest {
+        with_program_versions: true,
+        ..KubernetesStatusRequest::default()
+    };
     let reply = api.kubernetes_status(WHAT, request).await?;
     Ok(reply.nodes)
 }

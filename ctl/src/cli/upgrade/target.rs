@@ -1,5 +1,6 @@
 //! The versions to which `upgrade-k8s` takes a cluster, and with which `components outdated` compares it.
 
+use muster_release::version_rules::KUBERNETES_MINORS;
 use muster_release::{Architecture, ProgramVersion, Version};
 use muster_types::kubernetes::KUBELET;
 
@@ -8,7 +9,7 @@ use super::steps::{Running, StepError, Steps, Wanted};
 use crate::cli::failure::{CommandError, ExitCode};
 use crate::components::ComponentError;
 use crate::components::layout::Project;
-use crate::components::upstream::{ProjectVersions, Upstream};
+use crate::components::upstream::{KubernetesChoice, ProjectVersions, Upstream};
 
 /// The end of an upgrade, and the way there.
 #[derive(Debug)]
@@ -42,12 +43,17 @@ impl CommandError for TargetError {
 impl Target {
     /// Asks upstream for the newest patches that fit this Kubernetes. Only a named version takes a component back.
     pub(super) fn find(
-        kubernetes: Version,
+        choice: &KubernetesChoice,
         upgrades_etcd: bool,
         inventory: &Inventory,
         upstream: &Upstream,
         architecture: Architecture,
     ) -> Result<Self, TargetError> {
+        let known = inventory.minor()?.max(*KUBERNETES_MINORS.end());
+        let kubernetes = match choice {
+            KubernetesChoice::Exact(version) => version.clone(),
+            _ => inventory.at_least_running(upstream.resolve(choice, known)?),
+        };
         let to = ProgramVersion::from(&kubernetes);
         let wanted = Wanted { kubernetes: to, etcd: upstream.named(Project::Etcd), upgrades_etcd };
         let mut steps = Steps::plan(inventory.running()?, wanted)?;
@@ -65,8 +71,13 @@ impl Target {
     }
 
     /// Returns each component's name for people, the program that stands for it, and its version.
-    pub(super) fn components(&self) -> impl Iterator<Item = (&'static str, &'static str, ProgramVersion)> {
-        let others = self.versions.iter().map(|(project, version)| (project.title(), project.program(), *version));
+    pub(super) fn components(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, &'static str, ProgramVersion)> {
+        let others = self
+            .versions
+            .iter()
+            .map(|(project, version)| (project.title(), project.program(), *version));
         [("Kubernetes", KUBELET, (&self.kubernetes).into())].into_iter().chain(others)
     }
 
@@ -81,7 +92,8 @@ impl Target {
     /// Returns the list of steps for people.
     pub(super) fn describe_steps(&self, running: Running) -> String {
         let others = self.versions.iter().filter(|(project, _)| **project != Project::Etcd);
-        let others: Vec<_> = others.map(|(project, version)| format!("{} {version}", project.title())).collect();
+        let others: Vec<_> =
+            others.map(|(project, version)| format!("{} {version}", project.title())).collect();
         self.steps.describe(&self.kubernetes.to_string(), &others.join(", "), running)
     }
 }
