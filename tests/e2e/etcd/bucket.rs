@@ -37,7 +37,11 @@ fn start_s3(cluster: &LabCluster) -> Result<LabProcess> {
     fs::write(directory.join("s3.json"), identities.to_string())?;
     let options = "server -dir . -ip 127.0.0.1 -ip.bind 0.0.0.0 -s3 -s3.config s3.json -master.volumeSizeLimitMB 16 \
         -volume.max 20 -volume.minFreeSpace 0 -master.telemetry=false";
-    let mut command = host.command(in_workspace("target/s3/weed"));
+    // Its sockets have fixed names in /tmp, so each server gets its own. The program may be below the real one.
+    let with_own_tmp =
+        r#"exec 3<"$0"; mount --bind . /tmp; cd /tmp; TMPDIR=/tmp exec /proc/self/fd/3 "$@""#;
+    let mut command = host.command("unshare");
+    command.args(["--mount", "sh", "-ec", with_own_tmp]).arg(in_workspace("target/s3/weed"));
     command.args(options.split_whitespace()).current_dir(directory);
     let server = host.spawn(command, "weed")?;
     eventually("the bucket", || shell(cluster, "s3 -X PUT http://127.0.0.1:8333/backups"))?;
