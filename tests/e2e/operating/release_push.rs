@@ -76,7 +76,7 @@ fn with_proxy(host: &LabHost, status: u16, mut command: Command) -> Result<(Comm
 fn prepare(lab: &Lab) -> Result<LabCluster> {
     let cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
     fs::write(cluster.operator.dir().join("password"), PASSWORD)?;
-    shell(&cluster, "mkdir .docker tmp")?;
+    shell(&cluster, &format!("mkdir .docker tmp{CERTIFICATES}\ncp lab.pem ca.pem"))?;
     build_own(&cluster, "own", "9.3.0")?;
     build_other(&cluster)?;
     for name in ["own", "other"] {
@@ -121,7 +121,8 @@ fn a_registry_need_not_send_a_location_for_what_it_has_stored() {
 
         // Without an address for the upload, no push can work.
         let (refused, _) = push(ACCEPTED, &format!(":{tag}"))?;
-        ensure!(refused.failure(1)?.contains("does not say where to upload"));
+        let error = refused.failure(1)?;
+        ensure!(error.contains("does not say where to upload"), "{error}");
 
         let (pushed, removed) = push(CREATED, &format!(":{tag}"))?;
         let digest = pushed.success()?.trim().to_owned();
@@ -172,7 +173,6 @@ fn a_token_service_elsewhere_gets_the_login_only_with_tls() {
     scenario("release-push-tokens", |lab| {
         let cluster = prepare(lab)?;
         let path = |name: &str| cluster.operator.dir().join(name);
-        shell(&cluster, &format!("{CERTIFICATES}\ncp lab.pem ca.pem"))?;
         fs::write(path("token-service"), TOKEN_SERVICE)?;
         let _servers =
             [start_with_tokens(&cluster, 5000, false)?, start_with_tokens(&cluster, 5443, true)?];
