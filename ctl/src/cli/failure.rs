@@ -27,7 +27,10 @@ pub(crate) enum ExitCode {
 pub(crate) const EXIT_CODES: [(u8, &str); 7] = [
     (0, "done; for health: healthy"),
     (ExitCode::Failed as u8, "failed; the message says why"),
-    (ExitCode::Usage as u8, "wrong command line, --yes is needed, config diff differs, or a component is outdated"),
+    (
+        ExitCode::Usage as u8,
+        "wrong command line, --yes is needed, config diff differs, or a component is outdated",
+    ),
     (ExitCode::NotReady as u8, "not ready or not healthy; try musterctl status"),
     (ExitCode::Unreachable as u8, "a node cannot be reached; try musterctl context show"),
     (ExitCode::Refused as u8, "refused: unknown key, role too low, wrong token"),

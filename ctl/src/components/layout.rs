@@ -5,7 +5,8 @@
 
 use clap::Args;
 use muster_release::version_rules::{
-    FITTING_CATATONIT, FITTING_CNI_PLUGINS, FITTING_HELM, FITTING_RUNC, fitting_containerd, fitting_etcd,
+    FITTING_CATATONIT, FITTING_CNI_PLUGINS, FITTING_HELM, FITTING_RUNC, fitting_containerd,
+    fitting_etcd,
 };
 use muster_release::{Architecture, ProgramVersion, RUNTIME_GROUPS, Version};
 use muster_types::kubernetes::PROGRAMS;
@@ -23,7 +24,8 @@ pub(crate) enum Project {
 }
 
 impl Project {
-    pub(crate) const ALL: [Self; 5] = [Self::Etcd, Self::Containerd, Self::Runc, Self::CniPlugins, Self::Helm];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Etcd, Self::Containerd, Self::Runc, Self::CniPlugins, Self::Helm];
 
     /// Returns the program that stands for it in a release and in a node's status.
     pub(crate) const fn program(self) -> &'static str {
@@ -112,7 +114,11 @@ impl Mirrors {
         format!("{}/release/{name}", self.kubernetes.trim_end_matches('/'))
     }
 
-    pub(super) fn kubernetes(&self, version: &Version, architecture: Architecture) -> Vec<Artifact> {
+    pub(super) fn kubernetes(
+        &self,
+        version: &Version,
+        architecture: Architecture,
+    ) -> Vec<Artifact> {
         let directory = self.marker(&format!("v{version}/bin/linux/{}", go_name(architecture)));
         let program = |name: &'static str| Artifact {
             name,
@@ -126,44 +132,75 @@ impl Mirrors {
         PROGRAMS.into_iter().chain(["kubectl", "kubeadm"]).map(program).collect()
     }
 
-    pub(super) fn project(&self, project: Project, version: ProgramVersion, architecture: Architecture) -> Artifact {
+    pub(super) fn project(
+        &self,
+        project: Project,
+        version: ProgramVersion,
+        architecture: Architecture,
+    ) -> Artifact {
         let arch = go_name(architecture);
-        let artifact = |directory: &str, file: &str, checksums: &str, files: Vec<String>| Artifact {
-            name: project.program(),
-            version: version.to_string(),
-            license: APACHE,
-            url: format!("{directory}/{file}"),
-            checksums: format!("{directory}/{checksums}"),
-            files,
-            license_files: Vec::new(),
-        };
+        let artifact =
+            |directory: &str, file: &str, checksums: &str, files: Vec<String>| Artifact {
+                name: project.program(),
+                version: version.to_string(),
+                license: APACHE,
+                url: format!("{directory}/{file}"),
+                checksums: format!("{directory}/{checksums}"),
+                files,
+                license_files: Vec::new(),
+            };
         match project {
             Project::Etcd => {
                 let name = format!("etcd-v{version}-linux-{arch}");
                 let files = within(&format!("{name}/"), &["etcd", "etcdutl", "etcdctl"]);
-                artifact(&self.release("etcd-io/etcd", version), &format!("{name}.tar.gz"), "SHA256SUMS", files)
+                artifact(
+                    &self.release("etcd-io/etcd", version),
+                    &format!("{name}.tar.gz"),
+                    "SHA256SUMS",
+                    files,
+                )
             }
             Project::Containerd => {
                 // The other build needs a newer glibc than some hosts have. 1.6 has no static one.
                 let build = if version.series() > (1, 6) { "-static" } else { "" };
                 let file = format!("containerd{build}-{version}-linux-{arch}.tar.gz");
                 let directory = self.release("containerd/containerd", version);
-                artifact(&directory, &file, &format!("{file}.sha256sum"), within("bin/", RUNTIME_GROUPS[0]))
+                artifact(
+                    &directory,
+                    &file,
+                    &format!("{file}.sha256sum"),
+                    within("bin/", RUNTIME_GROUPS[0]),
+                )
             }
             Project::Runc => {
                 let directory = self.release("opencontainers/runc", version);
-                artifact(&directory, &format!("runc.{arch}"), "runc.sha256sum", within("", &["runc"]))
+                artifact(
+                    &directory,
+                    &format!("runc.{arch}"),
+                    "runc.sha256sum",
+                    within("", &["runc"]),
+                )
             }
             Project::CniPlugins => {
                 let file = format!("cni-plugins-linux-{arch}-v{version}.tgz");
                 let directory = self.release("containernetworking/plugins", version);
-                let plugins = artifact(&directory, &file, &format!("{file}.sha256"), within("", RUNTIME_GROUPS[3]));
+                let plugins = artifact(
+                    &directory,
+                    &file,
+                    &format!("{file}.sha256"),
+                    within("", RUNTIME_GROUPS[3]),
+                );
                 Artifact { name: "cni-plugins", ..plugins }
             }
             Project::Helm => {
                 let file = format!("helm-v{version}-linux-{arch}.tar.gz");
                 let files = vec![format!("linux-{arch}/helm")];
-                let helm = artifact(self.helm.trim_end_matches('/'), &file, &format!("{file}.sha256sum"), files);
+                let helm = artifact(
+                    self.helm.trim_end_matches('/'),
+                    &file,
+                    &format!("{file}.sha256sum"),
+                    files,
+                );
                 Artifact { license_files: vec![format!("linux-{arch}/LICENSE")], ..helm }
             }
         }

@@ -107,7 +107,11 @@ impl Upstream {
     }
 
     /// Asks for the version that a choice means today. `stable` goes no further than the minor version `known`.
-    pub(crate) fn resolve(&self, choice: &KubernetesChoice, known: u32) -> Result<Version, ComponentError> {
+    pub(crate) fn resolve(
+        &self,
+        choice: &KubernetesChoice,
+        known: u32,
+    ) -> Result<Version, ComponentError> {
         let marker = match choice {
             KubernetesChoice::Exact(version) => return Ok(version.clone()),
             KubernetesChoice::Minor(minor) => format!("stable-1.{minor}.txt"),
@@ -161,7 +165,8 @@ impl Upstream {
         kubernetes: &Version,
         architecture: Architecture,
     ) -> Result<ProjectVersions, ComponentError> {
-        let minimum = |project: Project| self.named(project).unwrap_or(project.minimum(kubernetes.into()));
+        let minimum =
+            |project: Project| self.named(project).unwrap_or(project.minimum(kubernetes.into()));
         let minimums = Project::ALL.map(|project| (project, minimum(project)));
         Ok(self.newest(&minimums, architecture)?.into_iter().collect())
     }
@@ -179,7 +184,8 @@ impl Upstream {
         }
         artifacts.extend(self.mirrors.catatonit(architecture));
         let entries = in_parallel(&artifacts, |artifact| {
-            let Artifact { name, version, license, url, checksums, files, license_files } = artifact;
+            let Artifact { name, version, license, url, checksums, files, license_files } =
+                artifact;
             let sha256 = published(artifact)?.map_err(|why| ComponentError::Unknown {
                 what: format!("the checksum of {name} {version}"),
                 url: checksums.clone(),
@@ -223,7 +229,10 @@ fn in_parallel<T: Sync, R: Send>(
 ) -> Result<Vec<R>, ComponentError> {
     thread::scope(|scope| {
         let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| call(item))).collect();
-        threads.into_iter().map(|one| one.join().unwrap_or_else(|cause| panic::resume_unwind(cause))).collect()
+        threads
+            .into_iter()
+            .map(|one| one.join().unwrap_or_else(|cause| panic::resume_unwind(cause)))
+            .collect()
     })
 }
 
@@ -251,7 +260,9 @@ fn read(url: &str) -> Result<Result<String, String>, ComponentError> {
     match curl::download(url.as_ref(), file.as_file()) {
         Err(DownloadError::NoCurl(error)) => return Err(ComponentError::NoCurl(error)),
         Err(DownloadError::Write(why)) => return Err(unwritten(std::io::Error::other(why))),
-        Err(DownloadError::Transfer(why)) => return Err(ComponentError::Unreachable { url: url.to_owned(), why }),
+        Err(DownloadError::Transfer(why)) => {
+            return Err(ComponentError::Unreachable { url: url.to_owned(), why });
+        }
         Err(DownloadError::Missing(why)) => return Ok(Err(why)),
         Ok(()) => {}
     }

@@ -15,7 +15,9 @@ use crate::program::output_of;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns each of these programs that the node has, with its version if it prints one. `bridge` stands for the CNI plugins.
-pub async fn program_versions(host: &KubernetesHost) -> Vec<(&'static str, Option<ProgramVersion>)> {
+pub async fn program_versions(
+    host: &KubernetesHost,
+) -> Vec<(&'static str, Option<ProgramVersion>)> {
     let mut programs = vec![
         ("runc", host.program("runc"), &["--version"][..]),
         (HELM, host.program(HELM), &["version", "--short"]),
@@ -24,12 +26,15 @@ pub async fn program_versions(host: &KubernetesHost) -> Vec<(&'static str, Optio
         programs.push(("bridge", directory.join("bridge"), &[]));
     }
     programs.retain(|(_, path, _)| path.is_file());
-    let asked = programs.iter().map(async |(name, path, arguments)| (*name, version_of(path, arguments).await));
+    let asked = programs
+        .iter()
+        .map(async |(name, path, arguments)| (*name, version_of(path, arguments).await));
     join_all(asked).await
 }
 
 async fn version_of(program: &Path, arguments: &[&str]) -> Option<ProgramVersion> {
-    let output = timeout(TIMEOUT, output_of(Privileges::Inherited, program, arguments)).await.ok()?.ok()?;
+    let output =
+        timeout(TIMEOUT, output_of(Privileges::Inherited, program, arguments)).await.ok()?.ok()?;
     // A CNI plugin prints to standard error. Later lines have other versions, such as those of its protocol.
     let printed = [output.stdout, output.stderr].concat();
     ProgramVersion::find(String::from_utf8_lossy(&printed).lines().next()?)

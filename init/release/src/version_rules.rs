@@ -154,7 +154,9 @@ pub fn etcd_corrupts_data(etcd: ProgramVersion) -> bool {
 /// Returns the patch version to take instead, if this etcd may not start on the data of an earlier minor version.
 pub fn etcd_for_old_logs(etcd: ProgramVersion) -> Option<ProgramVersion> {
     let last = *ETCD_FAILING_ON_OLD_LOGS.end();
-    ETCD_FAILING_ON_OLD_LOGS.contains(&etcd).then_some(ProgramVersion { patch: last.patch + 1, ..last })
+    ETCD_FAILING_ON_OLD_LOGS
+        .contains(&etcd)
+        .then_some(ProgramVersion { patch: last.patch + 1, ..last })
 }
 
 /// Returns true if the API server can stream lists from this etcd.

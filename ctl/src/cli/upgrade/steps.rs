@@ -120,10 +120,7 @@ mod tests {
     fn plan(from: &str, etcd: &str, to: &str, upgrades_etcd: bool) -> Result<String, StepError> {
         let [kubernetes, etcd, to] = [from, etcd, to].map(|text| text.parse().unwrap());
         let running = Running { kubernetes, etcd: [etcd; 2] };
-        let steps = Steps::plan(
-            running,
-            Wanted { kubernetes: to, etcd: None, upgrades_etcd },
-        )?;
+        let steps = Steps::plan(running, Wanted { kubernetes: to, etcd: None, upgrades_etcd })?;
         Ok(steps.etcd.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
     }
 

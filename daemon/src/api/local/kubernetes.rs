@@ -50,7 +50,9 @@ impl NodeCalls {
         let Some(installed) = &paths.kubernetes else { return HashMap::new() };
         let host = KubernetesHost::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
         let versions = program_versions(&host).await.into_iter();
-        versions.map(|(name, version)| (name.to_owned(), version.map_or_default(String::from))).collect()
+        versions
+            .map(|(name, version)| (name.to_owned(), version.map_or_default(String::from)))
+            .collect()
     }
 
     /// Returns the part of a node's status that only the node knows.

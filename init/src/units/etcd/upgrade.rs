@@ -5,7 +5,9 @@
 //! ("Upgrading etcd" in its documentation.)
 
 use crate::units::ProgramVersion;
-use crate::units::version_rules::{etcd_before_next_minor, etcd_corrupts_data, etcd_for_old_logs, is_known_etcd};
+use crate::units::version_rules::{
+    etcd_before_next_minor, etcd_corrupts_data, etcd_for_old_logs, is_known_etcd,
+};
 
 /// Reason why a version of etcd must not run on this data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +26,9 @@ pub enum VersionError {
         "etcd {found} cannot follow {from}: install etcd {needed} or a later patch version on all members first"
     )]
     NeedsPatch { found: ProgramVersion, from: ProgramVersion, needed: ProgramVersion },
-    #[error("etcd {found} may crash on the data of {from}: install etcd {needed} or a later patch version")]
+    #[error(
+        "etcd {found} may crash on the data of {from}: install etcd {needed} or a later patch version"
+    )]
     FailsOnData { found: ProgramVersion, from: ProgramVersion, needed: ProgramVersion },
     #[error("etcd {found} can corrupt its data: install a later patch version")]
     Corrupts { found: ProgramVersion },
