@@ -86,7 +86,7 @@ pub(super) struct Mirrors {
         hide_env_values = true
     )]
     kubernetes: String,
-    /// Server with the layout of get.helm.sh
+    /// Server with the layout of Helm's downloads
     #[arg(
         long = "helm-mirror",
         id = "helm_mirror",

@@ -159,7 +159,7 @@ impl Registry {
             _ => classify(&error, &reference, &credentials),
         };
         let host = reference.resolve_registry();
-        let access = probe(host, plain_http).await.map_err(|error| unreachable(&error))?;
+        let access = probe(host, plain_http, TIMEOUT).await.map_err(|error| unreachable(&error))?;
         let config = ClientConfig {
             protocol: access.protocol,
             trusted_token_origins: [(host.to_owned(), access.token_origins)].into(),

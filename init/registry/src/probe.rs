@@ -1,6 +1,7 @@
 //! The first request to a registry. It shows whether the registry has TLS, and which service issues its tokens.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use http_auth::ChallengeParser;
 use muster_types::error::chain;
@@ -8,8 +9,6 @@ use oci_client::client::ClientProtocol;
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
-
-use crate::TIMEOUT;
 
 /// How to talk to a registry.
 pub(crate) struct RegistryAccess {
@@ -20,9 +19,13 @@ pub(crate) struct RegistryAccess {
 }
 
 /// Asks with TLS, unless `plain_http` is set. As for Docker, a registry on loopback may lack TLS.
-pub(crate) async fn probe(registry: &str, plain_http: bool) -> reqwest::Result<RegistryAccess> {
+pub(crate) async fn probe(
+    registry: &str,
+    plain_http: bool,
+    timeout: Duration,
+) -> reqwest::Result<RegistryAccess> {
     // Only the registry itself may say who gets its credentials, not the target of a redirect.
-    let client = Client::builder().redirect(Policy::none()).timeout(TIMEOUT).build()?;
+    let client = Client::builder().redirect(Policy::none()).timeout(timeout).build()?;
     let ask = async |scheme: &str, protocol| {
         let answer = client.get(format!("{scheme}://{registry}/v2/")).send().await;
         answer.map(|answer| RegistryAccess {

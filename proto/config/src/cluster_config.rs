@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 
-use super::age_keys::{POST_QUANTUM_KEYS, has_post_quantum};
+use super::age_key_lists::{POST_QUANTUM_KEYS, has_post_quantum};
 use super::api_access::ApiAccess;
 use super::blanks;
 use super::charts;

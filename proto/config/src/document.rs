@@ -5,7 +5,7 @@ mod role_patches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::age_keys::has_post_quantum;
+use super::age_key_lists::has_post_quantum;
 use super::blanks;
 use super::check::{self, CheckToken};
 use super::effective::NodeConfig;

@@ -6,6 +6,7 @@
 //!
 //! The tables in `fields` have one entry per field. Everything else follows from it.
 
+mod age_key_lists;
 mod age_keys;
 mod api_access;
 mod blanks;
@@ -79,9 +80,8 @@ mod worker_settings;
 mod workers;
 mod write;
 
-pub use age_keys::{
-    MAX_POST_QUANTUM_RECOVERY_KEYS, POST_QUANTUM_KEYS, check_one_kind, parse_age_key,
-};
+pub use age_key_lists::{MAX_POST_QUANTUM_RECOVERY_KEYS, POST_QUANTUM_KEYS, check_one_kind};
+pub use age_keys::parse_age_key;
 pub use api_access::{ApiAccess, FloatingAddresses};
 pub use blanks::{BLANK_VALUE, blanks};
 pub use bucket_values::BucketPath;

@@ -12,7 +12,7 @@ use super::os::HostConfig;
 use super::problem::{ConfigProblem, Problems};
 use super::schema::ConfigSchema;
 use super::tree::{MAX_SHOWN_KEY, Value, YamlNode, child_path};
-use super::{age_keys, rules, telemetry};
+use super::{age_key_lists, rules, telemetry};
 
 /// An item with `$patch: delete`.
 #[derive(Clone)]
@@ -125,7 +125,7 @@ fn check_items(layer: &YamlNode, path: &str, schema: &ConfigSchema, problems: &m
     rules::files(layer, path, problems);
     check_host(layer, path, problems);
     telemetry::check_destinations(layer, path, problems);
-    age_keys::check(layer, path, problems);
+    age_key_lists::check(layer, path, problems);
 }
 
 /// Reports what is wrong only in the sum of the layers: items that contradict each other, and lists that are too long.

@@ -130,6 +130,10 @@ impl SourceTree {
                 return ENDINGS.iter().any(|ending| fixed.ends_with(ending) && fixed != *ending)
                     && !self.tails.contains(fixed);
             };
+            // The host of a URL.
+            if fixed.strip_prefix("//").is_some_and(|host| !host.contains('/')) {
+                return false;
+            }
             // A configuration file on a node, such as containerd's.
             if top.is_empty() && fixed.rsplit('.').next() == Some("toml") {
                 return false;
