@@ -13,7 +13,7 @@ const POST_QUANTUM_LENGTH: usize = 1959;
 /// Characters that a message shows of each end of a post-quantum key.
 const SHOWN_END: usize = 16;
 
-pub(super) const PATTERN: &str = r"^(age1[02-9ac-hj-np-z]{58}|age1pq1[02-9ac-hj-np-z\s]{1952,})$";
+pub(super) const PATTERN: &str = r"^(age1[02-9ac-hj-np-z]{58}|age1pq1[02-9ac-hj-np-z\s]+)$";
 
 pub(super) fn is_post_quantum(key: &str) -> bool {
     key.starts_with(POST_QUANTUM_PREFIX)

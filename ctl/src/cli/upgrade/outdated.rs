@@ -20,7 +20,7 @@ use crate::output::{Printer, Render, or_dash, table};
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  musterctl components outdated\n  musterctl components outdated -o json\n\n\
-    `musterctl upgrade-k8s` rolls out the versions that this command shows."
+    The command upgrade-k8s rolls out the versions that this one shows."
 )]
 pub(crate) struct Outdated {
     #[command(flatten)]
