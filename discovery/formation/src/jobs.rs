@@ -2,6 +2,7 @@
 //! bounded time.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,11 +93,10 @@ pub(super) async fn greet<N: PeerDialer>(
 ) -> JobResult<N::Session> {
     let known = session.as_ref().map(|session| identity::node_id(&session.peer()));
     let outcome = async {
-        if let Some(session) = session {
-            // A peer that restarted no longer knows this session.
-            if let Ok(Ok(reply)) = timeout(GREET_TIMEOUT, session.greet(request.clone())).await {
-                return Ok((session, reply));
-            }
+        if let Some(session) = session
+            && let Some(reply) = greet_again(&*session, request.clone()).await
+        {
+            return Ok((session, reply));
         }
         let session = open(&*network, address).await?;
         let answer = timeout(REPLY_TIMEOUT, session.greet(request)).await;
@@ -115,6 +115,20 @@ pub(super) async fn greet<N: PeerDialer>(
             failed_peer: known,
             answer: JobOutcome::Greeted { address, reply: Err(why) },
         },
+    }
+}
+
+/// Greets over an open session. Returns `None` if a new one is needed: a peer that restarted no longer knows this one.
+async fn greet_again(session: &impl PeerSession, request: GreetRequest) -> Option<GreetReply> {
+    let received = session.packets_received();
+    let mut reply = pin!(session.greet(request));
+    match timeout(GREET_TIMEOUT, &mut reply).await {
+        Ok(reply) => reply.ok(),
+        // The peer has the session and is only slow. New handshakes would make it slower, until none completes.
+        Err(_) if session.packets_received() > received => {
+            timeout(OPEN_TIMEOUT, reply).await.ok()?.ok()
+        }
+        Err(_) => None,
     }
 }
 
@@ -188,5 +202,54 @@ pub(super) async fn join<N: PeerDialer>(
             failed_peer: Some(route.to),
             answer: JobOutcome::Join(Err(why.to_string())),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    /// Answers a greeting late, and may acknowledge it before.
+    struct SlowPeer {
+        acknowledges: bool,
+        packets: AtomicU64,
+    }
+
+    impl PeerSession for SlowPeer {
+        fn peer(&self) -> PublicKey {
+            unreachable!()
+        }
+
+        fn is_closed(&self) -> bool {
+            false
+        }
+
+        fn packets_received(&self) -> u64 {
+            self.packets.load(Ordering::Relaxed)
+        }
+
+        async fn greet(&self, _: GreetRequest) -> Result<GreetReply, PeerUnreachable> {
+            self.packets.fetch_add(self.acknowledges.into(), Ordering::Relaxed);
+            sleep(GREET_TIMEOUT * 2).await;
+            Ok(GreetReply::default())
+        }
+
+        async fn birth(&self, _: BirthMessage) -> Result<Vec<BirthMessage>, PeerUnreachable> {
+            unreachable!()
+        }
+
+        async fn join(&self, _: JoinRequest) -> Result<JoinReply, PeerUnreachable> {
+            unreachable!()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_peer_keeps_its_session_and_a_silent_one_does_not() {
+        for acknowledges in [true, false] {
+            let peer = SlowPeer { acknowledges, packets: AtomicU64::new(7) };
+            assert_eq!(greet_again(&peer, GreetRequest::default()).await.is_some(), acknowledges);
+        }
     }
 }

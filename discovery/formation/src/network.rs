@@ -47,6 +47,9 @@ pub trait PeerSession: Send + Sync + 'static {
 
     fn is_closed(&self) -> bool;
 
+    /// Returns the number of packets that have arrived from the peer.
+    fn packets_received(&self) -> u64;
+
     fn greet(
         &self,
         request: GreetRequest,

@@ -64,6 +64,10 @@ impl PeerSession for HelloSession {
         self.is_closed()
     }
 
+    fn packets_received(&self) -> u64 {
+        self.packets_received()
+    }
+
     async fn greet(&self, request: GreetRequest) -> Result<GreetReply, PeerUnreachable> {
         let reply = self.client().greet(request).await;
         reply.map(tonic::Response::into_inner).map_err(|status| refused(self, &status))

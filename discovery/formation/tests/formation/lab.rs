@@ -149,6 +149,10 @@ impl PeerSession for SimSession {
         false
     }
 
+    fn packets_received(&self) -> u64 {
+        0
+    }
+
     async fn greet(&self, request: GreetRequest) -> Result<GreetReply, PeerUnreachable> {
         self.network.0.lock().unwrap().greetings += 1;
         let handle = self.across().await?;

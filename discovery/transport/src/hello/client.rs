@@ -106,6 +106,11 @@ impl HelloSession {
         self.is_proven.load(Ordering::Acquire)
     }
 
+    /// Returns the number of packets that have arrived from the peer.
+    pub fn packets_received(&self) -> u64 {
+        self.session.packets_received()
+    }
+
     /// Returns true if the session has ended.
     pub fn is_closed(&self) -> bool {
         self.session.is_closed()

@@ -72,6 +72,11 @@ impl DialledSession {
         self.channel.clone()
     }
 
+    /// Returns the number of packets that have arrived from the peer.
+    pub fn packets_received(&self) -> u64 {
+        self.connection.stats().udp_rx.datagrams
+    }
+
     /// Returns true if the session has ended.
     pub fn is_closed(&self) -> bool {
         self.connection.close_reason().is_some()
