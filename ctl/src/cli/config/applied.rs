@@ -1,7 +1,5 @@
 //! The result of a new version or of its dry run, and the steps after it.
 
-use std::time::Duration;
-
 use muster_config::{
     CLUSTER_CONFIG, ChangeImpact, FieldDefinition, RestartTarget, managed_elsewhere,
 };
@@ -17,9 +15,6 @@ use crate::cli::failure::CommandFailure;
 use crate::cli::rollout::PowerCommand;
 use crate::client::ApiClient;
 use crate::output::{Printer, Render, non_empty};
-
-/// Default limit of `--wait`; `--timeout` overrides it.
-const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -110,14 +105,13 @@ impl Applied {
             };
         }
         if options.safety.wait || options.mode == Mode::Reboot {
-            let limit = options.safety.timeout.unwrap_or(WAIT_TIMEOUT);
             let (mut only, mut which) = (None, "");
             if !options.safety.wait {
                 let members = api.selected_members("find the nodes").await?;
                 only = Some(members.into_iter().map(|member| member.name).collect());
                 which = " to reboot";
             }
-            wait_until_applied(api, self.version, only.as_ref(), limit).await?;
+            wait_until_applied(api, self.version, only.as_ref(), options.safety.timeout).await?;
             out.note(&format!("Every node{which} has applied version {}.", self.version));
         }
         if options.mode == Mode::Reboot {

@@ -22,6 +22,9 @@ const REBOOT_PENDING: &str =
 /// Interval at which `--wait` asks.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Default limit of `--wait`; `--timeout` overrides it.
+const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
+
 /// Show which nodes have applied the current version, and which settings they could not make
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl config status --watch")]
@@ -94,9 +97,9 @@ pub(super) async fn wait_until_applied(
     api: &mut ApiClient,
     version: u64,
     only: Option<&BTreeSet<String>>,
-    limit: Duration,
+    timeout: Option<Duration>,
 ) -> Result<(), CommandFailure> {
-    let poller = Poller::new(WAIT_INTERVAL, limit);
+    let poller = Poller::new(WAIT_INTERVAL, timeout.unwrap_or(WAIT_TIMEOUT));
     api.set_timeout(CALL_TIMEOUT);
     // In a large cluster, one reply may not cover all nodes.
     let mut done = BTreeSet::new();
