@@ -186,7 +186,6 @@ impl PodNetworkController {
             && watchdog.step(pid, rules, Instant::now().into_std())
         {
             warn!("kube-proxy's rules are missing; restarting it");
-            watchdog.delete_damaged(&self.host).await;
             self.orders.restart(proxy);
         }
     }

@@ -54,6 +54,8 @@ pub(crate) const AUTHENTICATION_CONFIG_V1: KubernetesFeature = AddedIn(34);
 
 /// kubelet serves a renewed certificate to clients that connect by address, as the API server does (#133654).
 pub(crate) const SERVER_CERTIFICATE_RELOAD: KubernetesFeature = AddedIn(36);
+/// With nftables, a starting kube-proxy leaves the chains of endpoints as they are (#130119, in 1.33; #136499).
+pub(crate) const REUSED_ENDPOINT_CHAINS: KubernetesFeature = RemovedIn(36);
 
 /// The feature gate `WatchList` can be turned off. A component that is asked to turn a locked gate off exits (#144195).
 pub(crate) const WATCH_LIST_IS_OPTIONAL: KubernetesFeature = RemovedIn(38);

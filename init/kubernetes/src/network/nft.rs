@@ -5,6 +5,7 @@ use std::io;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::host::KubernetesHost;
@@ -17,14 +18,22 @@ pub(super) struct Listing(pub(super) Value);
 
 impl Listing {
     pub(super) async fn of(host: &KubernetesHost, what: &[&str]) -> io::Result<Self> {
-        let arguments = [&["--json", "--terse", "list"], what].concat();
-        Ok(Self(serde_json::from_str(&program::run(&host.program("nft"), &arguments).await?)?))
+        list(host, what).await.map(Self)
     }
 
     /// Returns the objects of a kind, such as `chain` or `rule`.
     pub(super) fn all(&self, kind: &'static str) -> impl Iterator<Item = &Value> {
         items(&self.0["nftables"]).filter_map(move |object| object.get(kind))
     }
+}
+
+/// Reads the same output as [`Listing`] into a type that keeps only a part of it.
+pub(super) async fn list<T: DeserializeOwned>(
+    host: &KubernetesHost,
+    what: &[&str],
+) -> io::Result<T> {
+    let arguments = [&["--json", "--terse", "list"], what].concat();
+    Ok(serde_json::from_str(&program::run(&host.program("nft"), &arguments).await?)?)
 }
 
 /// Runs a script as one transaction.

@@ -35,19 +35,11 @@ pub struct ProxyWatchdog {
     is_waiting: bool,
     /// A generation of nftables that had the rules.
     intact_generation: Option<u32>,
-    /// The subnets whose families had no rules at the last check.
-    damaged: Vec<Subnet>,
 }
 
 impl Default for ProxyWatchdog {
     fn default() -> Self {
-        Self {
-            due: None,
-            patience: FIRST_PATIENCE,
-            is_waiting: false,
-            intact_generation: None,
-            damaged: Vec::new(),
-        }
+        Self { due: None, patience: FIRST_PATIENCE, is_waiting: false, intact_generation: None }
     }
 }
 
@@ -81,27 +73,17 @@ impl ProxyWatchdog {
         }
         let chains = Listing::of(host, &["chains"]).await.unwrap_or_default();
         let mut is_nftables = true;
-        self.damaged.clear();
         for pods in network.pod_subnets().collect::<Vec<_>>() {
             if !is_in_nftables(host, &chains, pods).await.unwrap_or_default() {
                 is_nftables = false;
                 if !is_in_iptables(host, pods).await.unwrap_or_default() {
-                    self.damaged.push(pods);
+                    return false;
                 }
             }
         }
         // The legacy iptables has no generation.
         self.intact_generation = generation.filter(|_| is_nftables);
-        self.damaged.is_empty()
-    }
-
-    /// Deletes the tables that the last check has found damaged. kube-proxy does not fill the chain of an endpoint
-    /// that exists, not even at its start.
-    pub async fn delete_damaged(&self, host: &KubernetesHost) {
-        for pods in &self.damaged {
-            // There is no such table after a flush, or in another mode.
-            nft::run(host, &format!("delete table {} kube-proxy\n", family_of(*pods))).await.ok();
-        }
+        true
     }
 }
 

@@ -29,6 +29,8 @@ use super::version::check_upgrade;
 use crate::api::KubernetesApiClient;
 use crate::balancer::ApiServerBalancer;
 use crate::host::{KubernetesHost, RUN_DIR, make_directory};
+use crate::minors::REUSED_ENDPOINT_CHAINS;
+use crate::network::retire_empty_proxy_chains;
 use crate::program::proxy_variables;
 use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec, SpecReceiver, UnitSettingsSource};
 
@@ -130,6 +132,15 @@ impl Launcher {
         }
         let is_proxy = self.unit.name.as_str() == PROXY;
         let has_nftables = is_proxy && runtime.block_on(has_nftables(&self.host));
+        if has_nftables
+            && REUSED_ENDPOINT_CHAINS.is_in(version.minor)
+            && let Err(error) = runtime.block_on(retire_empty_proxy_chains(&self.host))
+        {
+            warn!(
+                error = chain(&error),
+                "cannot retire kube-proxy's empty chains; a Service may refuse connections"
+            );
+        }
         let is_containerd = self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD;
         if is_containerd {
             super::sandboxes::repair_cgroups();
