@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use tracing::warn;
 
 use self::generated::cri::image_service_client::ImageServiceClient;
 use self::generated::cri::runtime_service_client::RuntimeServiceClient;
-pub(crate) use self::generated::cri::{Container, Image};
+pub(crate) use self::generated::cri::{Container, Image, NamespaceMode, PodSandboxStatus};
 use self::generated::{containerd, cri};
 use crate::host::CONTAINERD_SOCKET;
 use crate::registry_logins::RegistryLogin;
@@ -34,7 +33,7 @@ pub(crate) mod generated {
         reason = "generated code"
     )]
 
-    pub(super) mod cri {
+    pub(crate) mod cri {
         tonic::include_proto!("runtime.v1");
     }
 
@@ -169,12 +168,10 @@ impl ContainerClient {
         Ok(ask(self.cri().list_containers(cri::ListContainersRequest { filter })).await?.containers)
     }
 
-    /// Returns `None` for a pod in the host's network.
-    pub(crate) async fn pod_address(&self, container: &Container) -> io::Result<Option<IpAddr>> {
+    pub(crate) async fn sandbox_of(&self, container: &Container) -> io::Result<PodSandboxStatus> {
         let request =
             cri::PodSandboxStatusRequest { pod_sandbox_id: container.pod_sandbox_id.clone() };
-        let status = ask(self.cri().pod_sandbox_status(request)).await?.status;
-        Ok(status.and_then(|status| status.network?.ip.parse().ok()))
+        Ok(ask(self.cri().pod_sandbox_status(request)).await?.status.unwrap_or_default())
     }
 
     /// Starts a sandbox in the host's network, below this cgroup, and removes it again.
@@ -230,7 +227,7 @@ fn trial_sandbox(cgroup: &str) -> cri::RunPodSandboxRequest {
         uid: format!("{:032x}", rand::random::<u128>()),
         namespace: "muster".to_owned(),
     };
-    let namespace_options = Some(cri::NamespaceOption { network: cri::NamespaceMode::Node.into() });
+    let namespace_options = Some(cri::NamespaceOption { network: NamespaceMode::Node.into() });
     let linux = cri::LinuxPodSandboxConfig {
         cgroup_parent: cgroup.to_owned(),
         security_context: Some(cri::LinuxSandboxSecurityContext { namespace_options }),

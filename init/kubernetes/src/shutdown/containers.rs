@@ -1,6 +1,7 @@
 //! Stops containers as kubelet would. It has noted their hooks and grace periods in the runtime, so this needs no API.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use muster_kubernetes_objects::Pod;
@@ -43,12 +44,18 @@ impl LateContainers {
     }
 }
 
-/// Runs the container's hook, signals it, and kills it at the end of its grace period, or after `limit`.
-pub(super) async fn stop(client: &ContainerClient, container: &Container, limit: Duration) {
+/// Runs the container's hook, signals it, and kills it at the end of its grace period, or after `limit`. The hook calls none of
+/// the `lost` addresses.
+pub(super) async fn stop(
+    client: &ContainerClient,
+    container: &Container,
+    limit: Duration,
+    lost: &[IpAddr],
+) {
     let (pod, started) = (container.labels.get(POD_NAME), Instant::now());
     let seconds = container.annotations.get(GRACE).and_then(|seconds| seconds.parse().ok());
     let grace = seconds.map_or(DEFAULT_GRACE, Duration::from_secs).min(limit);
-    if let Ok(Err(error)) = timeout(grace, pre_stop::run(client, container)).await {
+    if let Ok(Err(error)) = timeout(grace, pre_stop::run(client, container, lost)).await {
         warn!(pod, error = chain(&error), "a preStop hook has failed");
     }
     let left = grace.saturating_sub(started.elapsed()).max(MIN_GRACE);

@@ -67,7 +67,7 @@ async fn stop_containers(runtime: &ContainerRuntime, late: &LateContainers) -> s
     let running = client.running().await?;
     let (last, first): (Vec<_>, Vec<_>) = running.iter().partition(|one| late.contains(one));
     for (group, limit) in [first, last].into_iter().zip(MAX_GRACE) {
-        join_all(group.into_iter().map(|one| containers::stop(&client, one, limit))).await;
+        join_all(group.into_iter().map(|one| containers::stop(&client, one, limit, &[]))).await;
     }
     Ok(())
 }

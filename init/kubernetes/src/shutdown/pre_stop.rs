@@ -1,19 +1,23 @@
 //! The `preStop` hook of a container.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use muster_kubernetes_objects::{ContainerPort, HttpGetAction, IntOrString, LifecycleHandler};
 use tokio::time::sleep;
 
-use crate::cri::{Container, ContainerClient};
+use crate::cri::{Container, ContainerClient, NamespaceMode, PodSandboxStatus};
 
 const HOOK: &str = "io.kubernetes.container.preStopHandler";
 const PORTS: &str = "io.kubernetes.container.ports";
 
-/// Runs it without a time limit, if the container has one.
-pub(super) async fn run(client: &ContainerClient, container: &Container) -> io::Result<()> {
+/// Runs it without a time limit, if the container has one. `lost`: addresses that another node's pods may have by now.
+pub(super) async fn run(
+    client: &ContainerClient,
+    container: &Container,
+    lost: &[IpAddr],
+) -> io::Result<()> {
     let Some(hook) = container.annotations.get(HOOK) else { return Ok(()) };
     let hook: LifecycleHandler = serde_json::from_str(hook)?;
     if let Some(action) = hook.sleep {
@@ -28,10 +32,21 @@ pub(super) async fn run(client: &ContainerClient, container: &Container) -> io::
             .as_ref()
             .and_then(|port| port_number(port, &ports))
             .ok_or_else(|| io::Error::other("the container has no such port"))?;
-        let address = client.pod_address(container).await?.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = own_address(client.sandbox_of(container).await?, lost)
+            .ok_or_else(|| io::Error::other("the pod has no address of its own"))?;
         Box::pin(get(SocketAddr::new(address, port), &action)).await?;
     }
     Ok(())
+}
+
+/// The pod's author chooses the port, the path and the headers, and the request comes from the host. So it must reach
+/// nothing but that pod.
+fn own_address(sandbox: PodSandboxStatus, lost: &[IpAddr]) -> Option<IpAddr> {
+    let options = sandbox.linux.and_then(|linux| linux.namespaces?.options);
+    let is_in_host = options.is_some_and(|options| options.network() == NamespaceMode::Node);
+    let reported = sandbox.network.and_then(|network| network.ip.parse().ok());
+    let loopback = is_in_host.then_some(Ipv4Addr::LOCALHOST.into());
+    reported.filter(|address| !lost.contains(address)).or(loopback)
 }
 
 fn port_number(port: &IntOrString, ports: &[ContainerPort]) -> Option<u16> {
@@ -66,6 +81,29 @@ mod tests {
 
     use super::*;
     use crate::api::parse;
+    use crate::cri::generated::cri;
+
+    /// The bug: the hook of a pod without an address went to the host's loopback, and that of a stray one to another pod.
+    #[test]
+    fn a_hook_reaches_only_its_own_pod() {
+        for (mode, ip, expected) in [
+            (NamespaceMode::Pod, "10.244.0.2", Some([10, 244, 0, 2])),
+            (NamespaceMode::Pod, "10.244.9.2", None),
+            (NamespaceMode::Pod, "", None),
+            (NamespaceMode::Node, "", Some([127, 0, 0, 1])),
+        ] {
+            let options = Some(cri::NamespaceOption { network: mode.into() });
+            let namespaces = Some(cri::Namespace { options });
+            let sandbox = PodSandboxStatus {
+                network: Some(cri::PodSandboxNetworkStatus { ip: ip.to_owned() }),
+                linux: Some(cri::LinuxPodSandboxStatus { namespaces }),
+                ..PodSandboxStatus::default()
+            };
+            let found = own_address(sandbox, &[[10, 244, 9, 2].into()]);
+            assert_eq!(found, expected.map(IpAddr::from), "{mode:?} {ip}");
+        }
+        assert_eq!(own_address(PodSandboxStatus::default(), &[]), None);
+    }
 
     #[test]
     fn a_port_is_a_number_or_a_name() {

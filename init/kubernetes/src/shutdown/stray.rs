@@ -27,9 +27,11 @@ pub async fn stop_stray_pods(host: KubernetesHost, own: Vec<Subnet>) -> io::Resu
     warn!(addresses = strays.len(), "restarting pods: their subnet is no longer this node's");
     let client = ContainerClient::connect(&host.runtime_socket()).await?;
     let running = client.running().await?;
-    let stop = async |(lease, sandbox): &(PathBuf, String)| {
+    let lost: Vec<_> = strays.iter().map(|(address, ..)| *address).collect();
+    let stop = async |(_, lease, sandbox): &(IpAddr, PathBuf, String)| {
         let inside = running.iter().filter(|container| container.pod_sandbox_id == *sandbox);
-        join_all(inside.map(|container| containers::stop(&client, container, MAX_GRACE))).await;
+        join_all(inside.map(|container| containers::stop(&client, container, MAX_GRACE, &lost)))
+            .await;
         client.stop_sandbox(sandbox).await?;
         // The plugin has removed it, unless the runtime no longer knew the sandbox.
         tokio::fs::remove_file(lease).await.ok();
@@ -38,14 +40,15 @@ pub async fn stop_stray_pods(host: KubernetesHost, own: Vec<Subnet>) -> io::Resu
     try_join_all(strays.iter().map(stop)).await.map(drop)
 }
 
-/// Returns the file and the sandbox of each such address. Blocks.
-fn stray_leases(own: &[Subnet]) -> Vec<(PathBuf, String)> {
+/// Returns each such address with its file and its sandbox. Blocks.
+fn stray_leases(own: &[Subnet]) -> Vec<(IpAddr, PathBuf, String)> {
     let leases = fs::read_dir(LEASE_DIR).into_iter().flatten().flatten();
     leases
-        .filter(|file| file.file_name().to_string_lossy().parse().is_ok_and(|ip| is_stray(ip, own)))
         .filter_map(|file| {
+            let address =
+                file.file_name().to_str()?.parse().ok().filter(|ip| is_stray(*ip, own))?;
             let sandbox = fs::read_to_string(file.path()).ok()?.lines().next()?.trim().to_owned();
-            Some((file.path(), sandbox))
+            Some((address, file.path(), sandbox))
         })
         .collect()
 }
