@@ -19,6 +19,10 @@ const DNS_PORT: u16 = 53;
 const MAX_GRANTS: usize = 5_000;
 const MAX_RANGES: usize = 200_000;
 
+/// All policies of one namespace may be as large as this many of the largest. Its users can create any number, and all
+/// namespaces share one table.
+const NAMESPACE_SHARE: usize = 2;
+
 /// The filters of one node. They have no text of any object. The default one closes every pod.
 #[derive(Debug, Default)]
 pub(super) struct Ruleset {
@@ -43,6 +47,15 @@ pub(super) struct Grant {
 }
 
 impl Filter {
+    /// Adds the grants of one policy for the endpoints that it has isolated.
+    fn grant(&mut self, grants: Vec<Grant>, selected: &[Endpoint<'_>]) {
+        for endpoint in selected {
+            let policies = self.pods.entry(endpoint.address).or_default().get_or_insert_default();
+            policies.push(self.policies.len());
+        }
+        self.policies.push(grants);
+    }
+
     /// Returns what the table does with a new connection of the pod at `own`. `port`: `None` for a protocol without ports.
     pub(super) fn allows(
         &self,
@@ -101,6 +114,33 @@ fn problem((namespace, name): &(String, String), why: &str) -> String {
     sanitize(&format!("the policy {namespace}/{name} allows nothing: {why}"))
 }
 
+/// The load that rules put on the table.
+#[derive(Default)]
+struct Load {
+    grants: usize,
+    ranges: usize,
+    /// The sets of addresses that `ranges` has counted.
+    sets: BTreeSet<*const Addresses>,
+}
+
+impl Load {
+    /// Adds the grants of one rule. A rule without any has taken time too.
+    fn add(&mut self, grants: &[Grant]) {
+        self.grants += grants.len().max(1);
+        for grant in grants {
+            let sets = grant.sources.iter().chain(&grant.destinations);
+            let new = sets.filter(|set| self.sets.insert(Rc::as_ptr(set)));
+            self.ranges += new.map(|set| set.size()).sum::<usize>();
+            self.ranges += grant.ports.as_ref().map_or(0, |(_, ports)| ports.len());
+        }
+    }
+
+    /// Returns true if it is more than this many policies may have.
+    fn exceeds(&self, policies: usize) -> bool {
+        self.grants > policies * MAX_GRANTS || self.ranges > policies * MAX_RANGES
+    }
+}
+
 struct Resolver<'a> {
     inputs: &'a PolicyInputs,
     endpoints: BTreeMap<&'a str, Vec<Endpoint<'a>>>,
@@ -119,32 +159,40 @@ impl<'a> Resolver<'a> {
         }
         let pods = local.values().flatten().map(|endpoint| (endpoint.address, None)).collect();
         let mut filter = Filter { pods, policies: Vec::new() };
+        let mut loads = BTreeMap::<_, Load>::new();
         for (key, policy) in &self.inputs.policies {
             let Some((rules, local)) = policy.rules(direction).zip(local.get(key.0.as_str()))
             else {
                 continue;
             };
             let selected = isolate(&mut filter, policy, local);
-            if !selected.is_empty() {
-                let grants = self.policy(direction, &key.0, rules, &selected);
-                self.problems
-                    .extend(grants.is_none().then(|| problem(key, "it is too large; split it")));
-                filter.policies.push(grants.unwrap_or_default());
+            if selected.is_empty() || rules.is_empty() {
+                continue;
+            }
+            let load = loads.entry(&key.0).or_default();
+            match self.policy(direction, &key.0, rules, &selected, load) {
+                Ok(grants) => filter.grant(grants, &selected),
+                Err(why) => drop(self.problems.insert(problem(key, why))),
             }
         }
         filter
     }
 
-    /// Returns `None` if the policy is too large.
+    /// Adds to the load of the namespace, also if the policy is refused.
     fn policy(
         &mut self,
         direction: Direction,
         namespace: &'a str,
         rules: &'a [Rule],
         selected: &[Endpoint<'a>],
-    ) -> Option<Vec<Grant>> {
-        let (mut grants, mut sets, mut ranges) = (Vec::new(), BTreeSet::new(), 0);
+        namespace_load: &mut Load,
+    ) -> Result<Vec<Grant>, &'static str> {
+        let mut grants = Vec::new();
+        let mut load = Load::default();
         for rule in rules {
+            if namespace_load.exceeds(NAMESPACE_SHARE) {
+                return Err("the policies of its namespace are too large together; remove some");
+            }
             let peers = (!rule.peers.is_empty()).then(|| self.addresses(namespace, &rule.peers));
             let new = match direction {
                 Direction::Ingress => grants_of(rule, peers, None, selected.iter()),
@@ -158,17 +206,14 @@ impl<'a> Resolver<'a> {
                     new
                 }
             };
-            let used = new.iter().flat_map(|grant| grant.sources.iter().chain(&grant.destinations));
-            ranges += used
-                .filter(|set| sets.insert(Rc::as_ptr(set)))
-                .map(|set| set.size())
-                .sum::<usize>();
+            load.add(&new);
+            namespace_load.add(&new);
             grants.extend(new);
-            if grants.len() > MAX_GRANTS || ranges > MAX_RANGES {
-                return None;
+            if load.exceeds(1) {
+                return Err("it is too large; split it");
             }
         }
-        Some(grants)
+        Ok(grants)
     }
 
     fn addresses(&mut self, own: &'a str, peers: &'a [Peer]) -> Rc<Addresses> {
@@ -230,8 +275,8 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Isolates the endpoints that a policy selects, and returns them. They get the filter's next policy. A pod whose labels
-/// are not known is isolated too, and gets nothing.
+/// Isolates the endpoints that a policy selects, and returns them. A pod whose labels are not known is isolated too, and
+/// is not returned.
 fn isolate<'a>(
     filter: &mut Filter,
     policy: &NetworkPolicy,
@@ -241,9 +286,8 @@ fn isolate<'a>(
     for endpoint in
         local.iter().filter(|one| one.pod.is_none_or(|pod| policy.pods.matches(&pod.labels)))
     {
-        let policies = filter.pods.entry(endpoint.address).or_default().get_or_insert_default();
+        filter.pods.entry(endpoint.address).or_default().get_or_insert_default();
         if endpoint.pod.is_some() {
-            policies.push(filter.policies.len());
             selected.push(*endpoint);
         }
     }

@@ -147,6 +147,24 @@ fn a_policy_that_cannot_be_rendered_denies_and_is_reported() {
     }
 }
 
+/// The bug: only each policy had a limit, so one namespace could make the table of all too large to load.
+#[test]
+fn the_policies_of_one_namespace_share_a_limit_that_spares_the_others() {
+    let mut inputs = inputs(&json!({"ingress": [{}]}));
+    let address: IpAddr = [10, 244, 0, 3].into();
+    let holder = LeaseHolder::Pod { namespace: "big".to_owned(), name: "a".to_owned(), uid: None };
+    inputs.leases.insert(address, Lease { attachment: "b".to_owned(), holder, port: None });
+    inputs.pods.insert(key("big", "a"), pod("2", "near", None));
+    let large = NetworkPolicy::read(&json!({"spec": {"ingress": vec![json!({}); 4_000]}}));
+    inputs.policies.extend((0..10).map(|number| (key("big", &number.to_string()), large.clone())));
+    let (ruleset, problems) = resolve(&inputs);
+    assert!(ruleset.ingress.policies.iter().map(Vec::len).eq([4_000, 4_000, 1]));
+    assert_eq!(ruleset.ingress.pods[&address], Some(vec![0, 1]));
+    assert_eq!(ruleset.ingress.pods[&FIRST], Some(vec![2]));
+    assert_eq!(problems.len(), 8);
+    assert!(problems.iter().all(|problem| problem.contains("policy big/")), "{problems:?}");
+}
+
 #[test]
 fn the_fallback_isolates_the_same_pods_and_no_policies_need_no_table() {
     let table = render(&inputs(&json!({"ingress": [{}]})));
