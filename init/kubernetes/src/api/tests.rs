@@ -148,7 +148,8 @@ impl Asked {
     async fn events(mut self, events: &[(&str, Value)]) -> Self {
         self.write("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await;
         for (kind, object) in events {
-            let line = format!("{}\n", json!({"type": kind, "object": object}));
+            // In the order of an API server, which decides how the object is parsed.
+            let line = format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n");
             self.write(&format!("{:x}\r\n{line}\r\n", line.len())).await;
         }
         self
@@ -184,6 +185,26 @@ async fn a_watch_resumes_after_errors_and_with_the_certificates_of_a_new_authori
         drop(open);
         server.watch_from(6).await;
         assert_eq!(names(cache), ["b2"]);
+    })
+    .await;
+}
+
+/// The bug: anyone with one namespace could stop the network policies and the DNS of all others from following changes.
+#[tokio::test]
+async fn a_deeply_nested_object_stops_neither_a_watch_nor_its_list() {
+    let deep = |name, version| {
+        let mut object = object(name, version);
+        let fields = (0..200).fold(json!({}), |inner, _| json!({"f:a": inner}));
+        object["metadata"]["managedFields"] = json!([{"fieldsV1": fields}]);
+        object
+    };
+    watching(async |server, cache| {
+        let list = json!({"metadata": {"resourceVersion": "1"}, "items": [deep("a", 1)]});
+        server.asked("/new").await.reply(200, "", &list.to_string()).await;
+        let events = [("ADDED", deep("b", 2)), ("ADDED", object("c", 3))];
+        drop(server.watch_from(1).await.events(&events).await);
+        server.watch_from(3).await;
+        assert_eq!(names(cache), ["a1", "b2", "c3"]);
     })
     .await;
 }

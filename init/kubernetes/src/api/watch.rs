@@ -20,6 +20,7 @@ use tracing::debug;
 
 use super::client::{ApiError, KubernetesApiClient, parse};
 use super::transport::PAGE;
+use super::untyped::UntypedObject;
 
 /// Seconds after which the server ends a watch. One that is silent for longer is dead.
 const WATCH_SECONDS: u32 = 120;
@@ -244,15 +245,15 @@ pub(crate) fn apply<T: WatchedResource>(
 
 /// An object of any kind and version. The types of `k8s-openapi` are those of one version of Kubernetes.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(from = "Value")]
+#[serde(from = "UntypedObject")]
 struct Object {
     /// Has only the resource version.
     meta: ObjectMeta,
     json: Value,
 }
 
-impl From<Value> for Object {
-    fn from(json: Value) -> Self {
+impl From<UntypedObject> for Object {
+    fn from(UntypedObject(json): UntypedObject) -> Self {
         let IdentifiedObject { metadata } = parse(&json).unwrap_or_default();
         let resource_version = metadata.resource_version;
         Self { meta: ObjectMeta { resource_version, ..ObjectMeta::default() }, json }
