@@ -3,6 +3,7 @@
 pub(crate) mod addons;
 mod blanks;
 pub(crate) mod blocked_ports;
+mod charts;
 mod checks;
 pub(crate) mod conditions;
 mod etcd;

@@ -9,6 +9,7 @@ use muster_state::{AuditAction, ClusterAuthorities, ClusterState};
 use muster_types::text::{counted, sanitize, short_list};
 use muster_types::{NodeName, UnixMillis};
 
+use super::charts;
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
 use crate::config::agreed;
@@ -55,15 +56,16 @@ pub(super) fn unapplied_config(
     if let Some(disk) = config.problems.iter().find(|one| one.path.starts_with(PROBLEM_PATH)) {
         return Some(format!("{}: {}: {}", node.name, disk.path, disk.message));
     }
-    let problems = config.problems.iter().filter(|one| !one.harmless).count();
-    if problems > 0 && config.failures().next().is_none() {
+    let is_news = |one: &&wire::ConfigProblem| !charts::reports(config, &one.path);
+    let problems = config.problems.iter().filter(is_news).filter(|one| !one.harmless).count();
+    if problems > 0 && config.failures().find(is_news).is_none() {
         let units = sanitize(&config.outdated_units.join(", "));
         return Some(format!("{}: `musterctl config rollout` must restart {units}", node.name));
     }
     if problems > 0 {
         return Some(format!("{} has {}", node.name, counted(problems, "problem")));
     }
-    let pending = config.pending.first()?;
+    let pending = config.pending.iter().find(is_news)?;
     Some(format!("{}: {}: {}", node.name, pending.path, pending.message))
 }
 

@@ -42,7 +42,15 @@ impl Operations {
             let name = member.name.to_string();
             match answer {
                 // Checks look up a node's role by its name, so it must not claim another.
-                Ok(status) => wire::NodeStatusReply { name, stop_reason: String::new(), ..status },
+                Ok(mut status) => {
+                    // Readers take any list of charts for the leader's.
+                    if let Some(config) =
+                        status.config.as_mut().filter(|_| !member.is_control_plane())
+                    {
+                        config.charts.clear();
+                    }
+                    wire::NodeStatusReply { name, stop_reason: String::new(), ..status }
+                }
                 Err(status) => wire::NodeStatusReply {
                     name,
                     stop_reason: state.stop_reason(&member.id).unwrap_or_default().to_owned(),

@@ -11,6 +11,9 @@ use muster_types::{ConfigVersion, UnitDocuments, UnitFiles, UnixMillis};
 
 use crate::machine::kept_settings::SettingsByUnit;
 
+/// The path under which a node reports that it has not begun with the charts of a version.
+pub const ALL_CHARTS: &str = "charts";
+
 /// State of the settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigStatus {

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
 use tokio::time::Instant;
 
-pub use config::{ConfigStatus, PartStatus};
+pub use config::{ALL_CHARTS, ConfigStatus, PartStatus};
 pub use kubernetes::{
     BuiltinKubernetesService, DrainBlockers, FloatingAddressStatus, KubernetesStatus,
 };

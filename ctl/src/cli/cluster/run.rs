@@ -22,6 +22,8 @@ use crate::signals::TerminationSignals;
 struct Pace {
     /// Default time limit for the cluster to become healthy; `--timeout` overrides it.
     limit: Duration,
+    /// Time for which a healthy cluster may work on its first settings. A chart's pods may never become ready.
+    settings: Duration,
     /// Timeout of one health check. Short, so that a node that exited is noticed soon.
     call: Duration,
     /// Interval between two health checks.
@@ -41,6 +43,7 @@ impl Pace {
         };
         Self {
             limit: Duration::from_mins(minutes),
+            settings: Duration::from_mins(minutes) / 5,
             call: Duration::from_secs(seconds),
             interval: Duration::from_millis(milliseconds),
         }
@@ -55,6 +58,9 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Subject of a problem of no single node.
 const CLUSTER: &str = "cluster";
+
+/// Id of the condition about charts. A cluster is of use without them, and is needed to repair them.
+const CHARTS: &str = "charts";
 
 /// Step of a node about which nothing is known yet.
 const STARTING: &str = "starting";
@@ -159,8 +165,10 @@ async fn wait(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut unanswered_since, mut answered) = (None, Instant::now());
     let has_settings = has_first_settings(&api);
+    let mut healthy_since = None;
     loop {
         ticks.tick().await;
+        let is_late = Instant::now() > deadline;
         let (running, exited) = cluster.running().map_err(|e| chain(&e))?;
         let can_answer = |node: &LocalClusterNode| {
             node.role == Role::ControlPlane && running.contains(&node.name)
@@ -171,14 +179,17 @@ async fn wait(
             exited.first()
         };
         if let Some(node) = record.nodes.iter().find(|node| Some(&node.name) == failed) {
-            let said = cluster.last_log_line(node).map(|line| format!(": {line}"));
-            let (name, program) = (&node.name, cluster.program());
-            return Err(format!("{name}: {program} exited{}", said.unwrap_or_default()));
+            return Err(describe_exit(cluster, node));
         }
         let problems = match check_cluster(&mut api, record, &exited).await {
             Ok(mut problems) => {
+                if problems.is_empty() {
+                    healthy_since.get_or_insert_with(Instant::now);
+                }
                 if has_settings {
-                    Box::pin(check_settings(&mut api, &mut problems)).await?;
+                    let is_slow =
+                        healthy_since.is_some_and(|since| since.elapsed() > pace.settings);
+                    Box::pin(check_settings(&mut api, &mut problems, is_late || is_slow)).await?;
                 }
                 answered = Instant::now();
                 lines.show_all(record, &exited, &problems);
@@ -204,17 +215,30 @@ async fn wait(
             }
         };
         if problems.is_empty() {
+            if !has_settings && record.has_kubernetes() {
+                report_failed_settings(&mut api).await;
+            }
             return Ok(());
         }
-        if Instant::now() > deadline {
+        if is_late {
             let all: Vec<String> = problems.iter().map(Problem::describe).collect();
             return Err(format!("not healthy in time: {}", all.join("; ")));
         }
     }
 }
 
-/// Gives the cluster its first settings, and adds what it still does for them. A healthy cluster stays also if one fails.
-async fn check_settings(api: &mut ApiClient, problems: &mut Vec<Problem>) -> Result<(), String> {
+fn describe_exit(cluster: &LocalCluster, node: &LocalClusterNode) -> String {
+    let said = cluster.last_log_line(node).map_or_default(|line| format!(": {line}"));
+    format!("{}: {} exited{said}", node.name, cluster.program())
+}
+
+/// Gives the cluster its first settings, and adds what it still does for them. A healthy cluster stays also if one fails,
+/// or if it is unfinished when their time is over.
+async fn check_settings(
+    api: &mut ApiClient,
+    problems: &mut Vec<Problem>,
+    is_over: bool,
+) -> Result<(), String> {
     if has_first_settings(api) {
         give_first_settings(api).await.map_err(|error| chain(&error))?;
     }
@@ -223,10 +247,19 @@ async fn check_settings(api: &mut ApiClient, problems: &mut Vec<Problem>) -> Res
     let lines = left.into_iter().map(|(line, _)| line);
     if problems.is_empty() && has_failed {
         print_notices(lines);
+    } else if problems.is_empty() && is_over {
+        let advice = "the cluster goes on with its settings; see `musterctl config status`";
+        print_notices(lines.chain([advice.to_owned()]));
     } else {
         problems.extend(lines.take(1).map(|line| Problem::new("settings", "being applied", line)));
     }
     Ok(())
+}
+
+/// A start does not wait for charts, so it names those for which `health` will keep failing.
+async fn report_failed_settings(api: &mut ApiClient) {
+    let left = unapplied(api).await.unwrap_or_else(|error| vec![(summary(&error), true)]);
+    print_notices(left.into_iter().filter_map(|(line, has_failed)| has_failed.then_some(line)));
 }
 
 /// Returns a node that has exited although it is a member. One that was removed exits after every start.
@@ -262,7 +295,9 @@ async fn check_cluster(
     };
     let mut of_cluster = None;
     if of_nodes(&reports).is_empty() {
-        let health = HealthView::from(api.check_health().await?);
+        let mut reply = api.check_health().await?;
+        reply.checks.retain(|check| check.id != CHARTS);
+        let health = HealthView::from(reply);
         if health.healthy {
             return Ok(Vec::new());
         }

@@ -13,7 +13,8 @@ use crate::health::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::{HealthInputs, InputCost};
 use crate::health::{
-    addons, checks, etcd, rollouts, secrets, self_management, time_sources, traffic, warnings,
+    addons, charts, checks, etcd, rollouts, secrets, self_management, time_sources, traffic,
+    warnings,
 };
 
 /// The effect of a finding on `musterctl health`.
@@ -237,6 +238,15 @@ pub(super) const CONDITIONS: &[Condition] = &[
         reads: &[State],
         next: "audit --action consent-to-reset",
         rule: |of| found(checks::resets(of.state, of.now)),
+    },
+    Condition {
+        id: "charts",
+        name: "every chart is deployed",
+        severity: Failure,
+        scope: If(charts::are_configured),
+        reads: &[Config, ControlPlane],
+        next: "config status",
+        rule: charts::unfinished,
     },
     Condition {
         id: "raft-lag",

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use muster_kubernetes::api::addons::StuckNode;
+use muster_messages::operator::chart_status::State as ChartState;
 use muster_state::ClusterState;
 use muster_state::fixtures::{TestReplica, enable_kubernetes, id, install};
 use muster_state::rollout::{
@@ -278,7 +279,7 @@ fn after_a_removal(replica: &TestReplica) -> ClusterState {
     replica
         .done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level, by: with::by(with::ADMIN) }));
     replica.run(with::remove(3));
-    let text = "cluster: {healing: {gracePeriod: 5m}, gitOps: {enabled: true}, \
+    let text = "cluster: {healing: {gracePeriod: 5m}, gitOps: {enabled: true}, addons: {local-path: {}}, \
                 inlineManifests: [{name: a, contents: '{apiVersion: v1, kind: Namespace, metadata: {name: a}}'}]}"
         .to_owned();
     let (files, message, by) =
@@ -423,7 +424,7 @@ fn a_worker_in_the_certificate_of_the_api_servers_is_reported() {
     assert!(check.detail.starts_with("node-7: ") && !check.detail.contains("node-1"), "{check:?}");
 }
 
-/// Returns a cluster with Kubernetes, manifests, healing and a followed object.
+/// Returns a cluster with Kubernetes, manifests, a chart, healing and a followed object.
 fn with_every_feature() -> ClusterState {
     let mut replica = TestReplica::with_etcd(3);
     replica.run(install(0, 1));
@@ -498,4 +499,67 @@ fn a_large_etcd_is_unknown_without_failing_and_a_comparison_without_result_fails
     assert_eq!(check(DataComparison::TooLarge { size: 2, limit: 1 }), (true, true));
     assert_eq!(check(DataComparison::Incomplete("no hash")), (true, false));
     assert_eq!(check(DataComparison::Equal { age: Duration::from_mins(1) }), (false, true));
+}
+
+/// Returns a node that has the current version, and lists one chart as a leader does.
+fn with_chart(state: &ClusterState, name: &str, chart: ChartState) -> wire::NodeStatusReply {
+    let (setting, detail) = ("cluster.addons.local-path".to_owned(), "no such image".to_owned());
+    let problem =
+        wire::ConfigProblem { path: setting.clone(), message: detail.clone(), harmless: false };
+    let mut config = wire::NodeConfigStatus {
+        version: state.config_version().0,
+        charts: vec![wire::ChartStatus { setting, detail, state: chart.into(), ..<_>::default() }],
+        ..Default::default()
+    };
+    match chart {
+        ChartState::Deployed | ChartState::Uninstalled => {}
+        ChartState::Unspecified | ChartState::Progressing => config.pending.push(problem),
+        _ => config.problems.push(problem),
+    }
+    wire::NodeStatusReply { name: name.to_owned(), config: Some(config), ..Default::default() }
+}
+
+#[test]
+fn an_unfinished_chart_fails_its_condition_and_is_reported_once() {
+    let state = with_every_feature();
+    for (chart, fails, warns) in [
+        (ChartState::Deployed, false, false),
+        (ChartState::Uninstalled, false, false),
+        (ChartState::Unspecified, false, true),
+        (ChartState::Progressing, true, false),
+        (ChartState::Failed, true, false),
+        (ChartState::Stalled, true, false),
+        (ChartState::RolledBack, true, false),
+    ] {
+        let nodes = vec![with_chart(&state, "node-1", chart)];
+        let inputs = HealthInputs { nodes, ..inputs(&state) };
+        let check = one(&inputs, "charts");
+        assert_eq!((check.passed, check.unknown), (!fails, false), "{chart:?}");
+        for part in ["cluster.addons.local-path", "no such image"] {
+            assert_eq!(check.detail.contains(part), fails, "{check:?}");
+        }
+        assert_eq!(one(&inputs, "config-applied").warning, warns, "{chart:?}");
+    }
+}
+
+#[test]
+fn charts_are_judged_by_the_leaders_list_for_the_current_version() {
+    let state = with_every_feature();
+    let verdict = |name, chart, change: fn(&mut wire::NodeConfigStatus)| {
+        let mut node = with_chart(&state, name, chart);
+        change(node.config.as_mut().unwrap());
+        let inputs = HealthInputs { nodes: vec![node], ..inputs(&state) };
+        (one(&inputs, "charts").passed, one(&inputs, "config-applied").warning)
+    };
+    assert!(verdict("worker", ChartState::Failed, |_| {}).0);
+    // A leader of 0.2.0 sends no list.
+    assert_eq!(verdict("node-1", ChartState::Failed, |node| node.charts.clear()), (true, true));
+    assert!(!verdict("node-1", ChartState::Deployed, |node| node.version -= 1).0);
+    let before_the_first_list = |node: &mut wire::NodeConfigStatus| {
+        node.charts.clear();
+        node.pending[0].path = crate::status::ALL_CHARTS.to_owned();
+    };
+    assert!(!verdict("node-1", ChartState::Progressing, before_the_first_list).0);
+    let another_problem = |node: &mut wire::NodeConfigStatus| node.problems.push(<_>::default());
+    assert_eq!(verdict("node-1", ChartState::Failed, another_problem), (false, true));
 }

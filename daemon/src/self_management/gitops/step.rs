@@ -302,8 +302,16 @@ impl<'a> Situation<'a> {
         self.state.rollouts().find(|rollout| rollout.nonce == change.nonce).map(AsRef::as_ref)
     }
 
+    /// The object cannot change a chart, so a chart neither delays its change, nor fails it, nor excuses the leader.
     fn configs(self) -> impl Iterator<Item = wire::NodeConfigStatus> {
-        self.nodes.iter().cloned().map(config_status_of)
+        self.nodes.iter().cloned().map(config_status_of).map(|mut node| {
+            let is_of_machine = |one: &wire::ConfigProblem| {
+                node.charts.iter().all(|chart| chart.setting != one.path)
+            };
+            node.problems.retain(is_of_machine);
+            node.pending.retain(is_of_machine);
+            node
+        })
     }
 
     fn progress(self, node: &wire::NodeConfigStatus) -> ConfigProgress {

@@ -10,6 +10,7 @@ use muster_types::FeatureLevel;
 
 use super::*;
 use crate::operations::rollouts::request::RolloutRequest;
+use crate::self_management::gitops::status;
 
 const BY: AuditActor = AuditActor::Object;
 
@@ -169,6 +170,54 @@ fn a_setting_that_a_node_cannot_make_is_taken_back_and_not_tried_again() {
     cluster.config(1).problems.clear();
     cluster.try_out(&bad);
     assert_eq!((cluster.replica.index, cluster.replica.state.config_trial()), (index, None));
+}
+
+#[test]
+fn a_chart_neither_holds_up_a_change_nor_excuses_the_leader() {
+    for has_failed in [false, true] {
+        let (mut cluster, good) = (Cluster::new(), request("good"));
+        let setting = "cluster.helmCharts.web".to_owned();
+        let problem = wire::ConfigProblem { path: setting.clone(), ..Default::default() };
+        // The chart's trouble begins during the trial.
+        cluster.run(Some(&good));
+        let leader = cluster.config(0);
+        leader.charts.push(wire::ChartStatus { setting, ..Default::default() });
+        let list = if has_failed { &mut leader.problems } else { &mut leader.pending };
+        list.push(problem);
+        cluster.try_out(&good);
+        assert_eq!(cluster.outcome(), (ObjectPhase::Done, good.file.clone()));
+
+        cluster.run(Some(&request("bad")));
+        cluster.config(0).problems.push(wire::ConfigProblem::default());
+        cluster.run(None);
+        assert_eq!(cluster.outcome(), (ObjectPhase::Failed, good.file));
+    }
+}
+
+#[test]
+fn the_record_alone_gives_the_status_of_an_accepted_object() {
+    let check = |cluster: &Cluster, request: &ObjectRequest, expected: &str| {
+        let state = &cluster.replica.state;
+        let written = status::of(state, &Ok(request.clone()), None);
+        assert_eq!(written.reason, expected);
+        assert_eq!(status::recorded(state), (written.condition, written.reason, written.message));
+    };
+    let (mut cluster, good, bad) = (Cluster::new(), request("good"), request("bad"));
+    assert_eq!(status::recorded_status(&cluster.replica.state), None);
+    assert_eq!(status::recorded(&cluster.replica.state).1, "Pending");
+    cluster.run(Some(&good));
+    check(&cluster, &good, "Progressing");
+    cluster.try_out(&good);
+    check(&cluster, &good, "Applied");
+    cluster.edit(Some("edited"));
+    check(&cluster, &good, "Overridden");
+    cluster.run(Some(&bad));
+    cluster.config(1).problems.push(wire::ConfigProblem::default());
+    cluster.run(Some(&bad));
+    check(&cluster, &bad, "Failed");
+    let state = cluster.replica.restored();
+    cluster.replica.done(ObjectChange::suspended(&state).record(&state, BY));
+    check(&cluster, &bad, "Suspended");
 }
 
 #[test]
