@@ -4,15 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use muster_messages::operator::{ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus};
+use muster_messages::operator::chart_status::State;
+use muster_messages::operator::{
+    ChartStatus, ConfigProblem, ConfigStatusReply, ConfigStatusRequest, NodeConfigStatus,
+};
 use muster_poll::Poller;
 use serde::Serialize;
+use tokio::time::Instant;
 
+use crate::cli::charts::{self, ChartView, ObjectView};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::watch::Watch;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::clock::{format_span, rfc3339};
-use crate::output::{Printer, Render, or_dash, print_notice, shell_word, table};
+use crate::output::{Printer, ProgressDisplay, Render, or_dash, print_notice, shell_word, table};
 
 /// Remark on a unit that waits for its restart.
 const RESTART_PENDING: &str = "runs with earlier flags or files until `musterctl config rollout`";
@@ -25,7 +30,13 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 /// Default limit of `--wait`; `--timeout` overrides it.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Show which nodes have applied the current version, and which settings they could not make
+/// Time to which charts that are progressing extend the default limit.
+const CHART_TIMEOUT: Duration = Duration::from_mins(30);
+
+/// Time before `--wait` shows progress. Most changes are over by then.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+/// Show which nodes have applied the current version, which settings they could not make, and each chart's state
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  musterctl config status --watch")]
 pub(crate) struct Status {
@@ -91,15 +102,47 @@ pub(super) fn take_warnings(status: &mut NodeConfigStatus) -> Vec<String> {
     harmless.map(|one| format!("{}: {}: {}", status.node, one.path, one.message)).collect()
 }
 
-/// Waits until every node, or each of `only`, has made the settings of a version. A unit that waits for its restart is
-/// no obstacle, and a setting without effect gets a warning.
+/// Removes a node's charts, with their problems.
+fn forget_charts(node: &mut NodeConfigStatus) {
+    let charts = std::mem::take(&mut node.charts);
+    let is_of_machine = |one: &ConfigProblem| charts.iter().all(|chart| chart.setting != one.path);
+    node.problems.retain(is_of_machine);
+    node.pending.retain(is_of_machine);
+}
+
+/// Returns the limit of a wait in which a chart was last progressing after `progressing_until`. A chart has a deadline of
+/// its own, and the manifests that need it follow only then.
+fn wait_limit(timeout: Option<Duration>, progressing_until: Duration) -> Duration {
+    timeout.unwrap_or((progressing_until + WAIT_TIMEOUT).min(CHART_TIMEOUT))
+}
+
+/// Waits until every node has made the settings of a version, and its charts are deployed. With `only`, it waits for those
+/// machines, and for no chart. A unit that waits for its restart is no obstacle, and a setting without effect gets a warning.
 pub(super) async fn wait_until_applied(
     api: &mut ApiClient,
     version: u64,
     only: Option<&BTreeSet<String>>,
     timeout: Option<Duration>,
 ) -> Result<(), CommandFailure> {
-    let poller = Poller::new(WAIT_INTERVAL, timeout.unwrap_or(WAIT_TIMEOUT));
+    let mut progress = ProgressDisplay::new();
+    let outcome = wait(api, version, only, timeout, &mut progress).await;
+    progress.finish();
+    for warning in outcome? {
+        print_notice(&warning);
+    }
+    Ok(())
+}
+
+/// Returns the warnings.
+async fn wait(
+    api: &mut ApiClient,
+    version: u64,
+    only: Option<&BTreeSet<String>>,
+    timeout: Option<Duration>,
+    progress: &mut ProgressDisplay,
+) -> Result<BTreeSet<String>, CommandFailure> {
+    let start = Instant::now();
+    let mut progressing_until = Duration::ZERO;
     api.set_timeout(CALL_TIMEOUT);
     // In a large cluster, one reply may not cover all nodes.
     let mut done = BTreeSet::new();
@@ -110,7 +153,15 @@ pub(super) async fn wait_until_applied(
             Err(error) => error.into(),
             Ok(reply) if reply.version > version => return Err(WaitError::Replaced(version).into()),
             Ok(mut reply) => {
-                reply.nodes.retain(|node| only.is_none_or(|only| only.contains(&node.node)));
+                if let Some(only) = only {
+                    reply.nodes.retain(|node| only.contains(&node.node));
+                    reply.nodes.iter_mut().for_each(forget_charts);
+                }
+                let mut progressing = charts::of_leader(&reply.nodes).to_vec();
+                progressing.retain(|chart| chart.state() == State::Progressing);
+                if !progressing.is_empty() {
+                    progressing_until = start.elapsed();
+                }
                 let current = reply.nodes.iter_mut().filter(|node| node.version == version);
                 warnings.extend(current.flat_map(take_warnings));
                 let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, version));
@@ -124,23 +175,44 @@ pub(super) async fn wait_until_applied(
                 left.retain(|node| !done.contains(&node.node));
                 let lines: Vec<_> = left.iter().map(NodeView::line).collect();
                 if left.is_empty() {
-                    for line in &warnings {
-                        print_notice(line);
-                    }
-                    return Ok(());
+                    return Ok(warnings);
                 } else if left.iter().any(|node| node.state == "problems") {
                     let next = way_back(version, &api.context().name);
                     return Err(
                         WaitError::Problems { version, lines: lines.join("\n"), next }.into()
                     );
                 }
+                if start.elapsed() > QUIET_TIME {
+                    show_progress(&progressing, &lines, progress);
+                }
                 WaitError::Late(version, lines.join("\n")).into()
             }
         };
-        if !poller.next_attempt().await {
+        let deadline = start + wait_limit(timeout, progressing_until);
+        if !Poller::until(WAIT_INTERVAL, deadline).next_attempt().await {
             return Err(timeout_error);
         }
     }
+}
+
+/// Shows a line for each chart that is progressing. Without any, one line stands for the nodes: they may be many.
+fn show_progress(charts: &[ChartStatus], nodes: &[String], progress: &mut ProgressDisplay) {
+    const NODES: &str = "nodes";
+    // The key stays the same, because a reason may count seconds.
+    let mut show = |subject: &str, why: &str| {
+        progress.update_keyed(subject, "", &format!("not yet: {why}"));
+    };
+    let mut subjects: Vec<_> = charts.iter().map(|chart| chart.setting.as_str()).collect();
+    for ChartStatus { setting, detail, .. } in charts {
+        show(setting, if detail.is_empty() { "is progressing" } else { detail });
+    }
+    if let ([], [first, others @ ..]) = (charts, nodes) {
+        let more =
+            if others.is_empty() { String::new() } else { format!("; and {} more", others.len()) };
+        show(NODES, &format!("{first}{more}"));
+        subjects.push(NODES);
+    }
+    progress.keep_only(&subjects);
 }
 
 /// Returns a line for each node that has not applied the current version, and whether it has failed to.
@@ -155,11 +227,7 @@ pub(crate) async fn unapplied(api: &mut ApiClient) -> Result<Vec<(String, bool)>
 }
 
 async fn show(api: &mut ApiClient, out: &mut Printer<'_>) -> Result<(), CommandFailure> {
-    let reply = fetch_status(api).await?;
-    let current = reply.version;
-    let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, current)).collect();
-    let reverted_in_ms = reply.trial.map(|trial| trial.left_ms);
-    Ok(out.show(&StatusView { version: current, reverted_in_ms, nodes })?)
+    Ok(out.show(&StatusView::from(fetch_status(api).await?))?)
 }
 
 #[derive(Debug, Serialize)]
@@ -169,6 +237,23 @@ struct StatusView {
     #[serde(skip_serializing_if = "Option::is_none")]
     reverted_in_ms: Option<u64>,
     nodes: Vec<NodeView>,
+    charts: Vec<ChartView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object: Option<ObjectView>,
+}
+
+impl From<ConfigStatusReply> for StatusView {
+    fn from(reply: ConfigStatusReply) -> Self {
+        let ConfigStatusReply { version, trial, nodes, object } = reply;
+        let charts = charts::of_leader(&nodes).iter().map(ChartView::from).collect();
+        Self {
+            version,
+            reverted_in_ms: trial.map(|trial| trial.left_ms),
+            nodes: nodes.into_iter().map(|node| NodeView::new(node, version)).collect(),
+            charts,
+            object: object.map(ObjectView::from),
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -180,6 +265,9 @@ struct NodeView {
     /// `applied`, `restart-pending`, `behind`, `problems`, `unreachable` or `not-asked`.
     state: &'static str,
     problems: Vec<String>,
+    /// The same, without the reasons that the table of charts has.
+    #[serde(skip)]
+    brief_problems: Vec<String>,
     /// Units that run with the flags of an earlier version.
     pending_restarts: Vec<String>,
     /// Settings that something else changed, and that the node restored.
@@ -204,16 +292,25 @@ impl NodeView {
             digest,
             outdated_units,
             pending,
+            charts,
             ..
         } = status;
         // A node lists its outdated units among the problems too.
         problems.retain(|problem| !outdated_units.contains(&problem.path));
-        let problem = |path: String, why: String| {
-            if path.is_empty() { why } else { format!("{path}: {why}") }
+        problems.extend(pending);
+        if !unreachable.is_empty() {
+            problems.push(ConfigProblem { message: unreachable, ..ConfigProblem::default() });
+        }
+        let line = |ConfigProblem { path, message, .. }: &ConfigProblem| {
+            if path.is_empty() { message.clone() } else { format!("{path}: {message}") }
         };
-        let mut problems: Vec<_> =
-            problems.into_iter().chain(pending).map(|one| problem(one.path, one.message)).collect();
-        problems.extend((!unreachable.is_empty()).then_some(unreachable));
+        let brief_line = |one: &ConfigProblem| {
+            let explains =
+                |chart: &ChartStatus| chart.setting == one.path && !chart.detail.is_empty();
+            if charts.iter().any(explains) { format!("{}: see below", one.path) } else { line(one) }
+        };
+        let lines = problems.iter().map(line).collect();
+        let brief_lines = problems.iter().map(brief_line).collect();
         let restored = drift.into_iter().map(|drift| {
             format!("{} at {}", drift.path, rfc3339(drift.time_ms).unwrap_or_default())
         });
@@ -222,7 +319,8 @@ impl NodeView {
             version,
             digest,
             state,
-            problems,
+            problems: lines,
+            brief_problems: brief_lines,
             pending_restarts: outdated_units,
             restored: restored.collect(),
         }
@@ -240,7 +338,7 @@ impl Render for StatusView {
                 )
             });
             let remarks: Vec<_> =
-                node.problems.iter().cloned().chain(pending).chain(restored).collect();
+                node.brief_problems.iter().cloned().chain(pending).chain(restored).collect();
             let remarks = if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") };
             [
                 node.node.clone(),
@@ -250,7 +348,12 @@ impl Render for StatusView {
                 remarks,
             ]
         });
-        table(["NODE", "VERSION", "DIGEST", "STATE", "REMARKS"], rows)
+        let mut parts = vec![table(["NODE", "VERSION", "DIGEST", "STATE", "REMARKS"], rows)];
+        if !self.charts.is_empty() {
+            parts.push(table(ChartView::HEADS, self.charts.iter().map(ChartView::row)));
+        }
+        parts.extend(self.object.as_ref().map(ObjectView::line));
+        parts.join("\n\n")
     }
 
     fn prose(&self) -> String {
@@ -264,7 +367,7 @@ impl Render for StatusView {
 
 #[cfg(test)]
 mod tests {
-    use muster_messages::operator::ConfigProblem;
+    use muster_messages::operator::ObjectStatus;
     use muster_types::wire::NOT_ASKED;
 
     use super::*;
@@ -298,8 +401,76 @@ mod tests {
         let (pending, broken) = (view(&["kubelet"]), view(&["kubelet", "machine.files"]));
         assert_eq!((pending.state, broken.state), ("restart-pending", "problems"));
         assert_eq!(broken.problems, ["machine.files: why"]);
-        let text = StatusView { version: 2, reverted_in_ms: None, nodes: vec![pending] }.text();
+        let empty = StatusView::from(ConfigStatusReply::default());
+        let text = StatusView { nodes: vec![pending], ..empty }.text();
         assert_eq!(text.matches("kubelet").count(), 1, "{text}");
+    }
+
+    /// Returns a leader with one chart, which it repeats as the daemon does.
+    fn leader(state: State) -> NodeConfigStatus {
+        let chart = ChartStatus {
+            setting: "cluster.helmCharts.web".to_owned(),
+            name: "web".to_owned(),
+            namespace: "shop".to_owned(),
+            version: "1.2.3".to_owned(),
+            revision: 4,
+            state: state.into(),
+            detail: "no such image".to_owned(),
+        };
+        let (path, message) = (chart.setting.clone(), chart.detail.clone());
+        let mut node = NodeConfigStatus { version: 2, charts: vec![chart], ..Default::default() };
+        let list = if state == State::Progressing { &mut node.pending } else { &mut node.problems };
+        list.push(ConfigProblem { path, message, harmless: false });
+        node
+    }
+
+    #[test]
+    fn a_charts_reason_is_once_in_the_text_and_stays_among_the_nodes_problems() {
+        let former = NodeConfigStatus {
+            version: 1,
+            charts: vec![ChartStatus::default()],
+            ..Default::default()
+        };
+        let [condition, reason, message] = ["Stalled", "Failed", "why"].map(str::to_owned);
+        let view = StatusView::from(ConfigStatusReply {
+            version: 2,
+            trial: None,
+            nodes: vec![leader(State::RolledBack), former],
+            object: Some(ObjectStatus { condition, reason, message }),
+        });
+        let json = serde_json::to_value(&view).unwrap();
+        let chart = serde_json::json!({
+            "name": "web", "namespace": "shop", "setting": "cluster.helmCharts.web", "version": "1.2.3",
+            "revision": 4, "state": "rolled-back", "detail": "no such image",
+        });
+        assert_eq!(json["charts"], serde_json::json!([chart]));
+        assert_eq!(json["nodes"][0]["problems"][0], "cluster.helmCharts.web: no such image");
+        assert_eq!(json["object"]["reason"], "Failed");
+        let text = view.text();
+        assert_eq!(text.matches("no such image").count(), 1, "{text}");
+        assert!(text.ends_with("Stalled (Failed): why"), "{text}");
+    }
+
+    #[test]
+    fn without_its_charts_a_leader_has_only_the_problems_of_its_machine() {
+        for state in [State::Progressing, State::Stalled] {
+            let mut node = leader(state);
+            forget_charts(&mut node);
+            assert_eq!(NodeView::new(node, 2).state, "applied");
+        }
+        let mut node = leader(State::Stalled);
+        node.problems.push(ConfigProblem::default());
+        forget_charts(&mut node);
+        assert_eq!(NodeView::new(node, 2).state, "problems");
+    }
+
+    #[test]
+    fn a_progressing_chart_extends_only_the_default_limit() {
+        let minutes = Duration::from_mins;
+        assert_eq!(wait_limit(None, Duration::ZERO), minutes(5));
+        assert_eq!(wait_limit(None, minutes(5)), minutes(10));
+        assert_eq!(wait_limit(None, minutes(29)), minutes(30));
+        assert_eq!(wait_limit(Some(minutes(1)), minutes(5)), minutes(1));
     }
 
     /// The bug: one such setting made every later `--wait` fail.

@@ -8,11 +8,12 @@ use super::model::Model;
 use super::navigation::{Extent, Order, Page, Prompt};
 
 /// The pages of the digits from 1 on, with the words of their commands. A beginning of a word is enough.
-const PAGES: [(Page, &str); 4] = [
+const PAGES: [(Page, &str); 5] = [
     (Page::Cluster, "nodes"),
     (Page::Conditions, "conditions"),
     (Page::Rollout, "rollouts"),
     (Page::Events, "events"),
+    (Page::Charts, "charts"),
 ];
 
 /// Applies a key. A break ends the dashboard.
@@ -43,7 +44,7 @@ pub(super) fn on_key(model: &mut Model, key: KeyEvent, extent: Extent) -> Contro
             model.navigation.prompt = Some(Prompt::Filter);
         }
         KeyCode::Char(':') => model.navigation.prompt = Some(Prompt::Command(String::new())),
-        KeyCode::Char(digit @ '1'..='4') => {
+        KeyCode::Char(digit @ '1'..='5') => {
             let pages = ('1'..).zip(PAGES).filter(|(key, _)| *key == digit);
             pages.for_each(|(_, (page, _))| go_to(model, page));
         }
@@ -122,7 +123,7 @@ fn run_command(model: &mut Model, word: &str) -> ControlFlow<()> {
         }
         Some((page, _)) => go_to(model, *page),
         None => {
-            let known = "nodes, conditions, rollout, events, quit, or the name of a node";
+            let known = "nodes, conditions, rollout, events, charts, quit, or a node's name";
             model.navigation.notice = Some(format!("unknown; try {known}"));
         }
     }

@@ -8,7 +8,7 @@ use muster_messages::AuditAction;
 use muster_messages::operator::audit_entry::OutcomeKind;
 use muster_messages::operator::rollout::{Phase, Progress};
 use muster_messages::operator::{
-    AuditEntry, ListRolloutsReply, MembersReply, Rollout, StatusReply,
+    AuditEntry, ListRolloutsReply, MembersReply, ObjectStatus, Rollout, StatusReply,
 };
 use tokio::time::Instant;
 
@@ -46,6 +46,7 @@ pub(super) enum Update {
     Selection(Vec<String>),
     Status(Result<StatusReply, String>),
     Rollouts(Result<ListRolloutsReply, String>),
+    Object(Result<Option<ObjectStatus>, String>),
     Events(Vec<AuditEntry>),
     EventsLost,
     Machine(String, Result<Box<MachineSample>, String>),
@@ -76,6 +77,8 @@ pub(super) struct Model {
     pub(super) members: Polled<MembersReply>,
     pub(super) status: Polled<StatusReply>,
     pub(super) rollouts: Polled<ListRolloutsReply>,
+    /// The value is `None` if the cluster follows no MusterConfig object.
+    pub(super) object: Polled<Option<ObjectStatus>>,
     /// Newest first.
     pub(super) events: VecDeque<AuditEntry>,
     /// The time since which no events are received.
@@ -98,6 +101,7 @@ impl Model {
             members: Polled::new(now),
             status: Polled::new(now),
             rollouts: Polled::new(now),
+            object: Polled::new(now),
             events: VecDeque::new(),
             events_lost: None,
             rows: Vec::new(),
@@ -133,6 +137,7 @@ impl Model {
                 self.join_rows();
             }
             Update::Rollouts(rollouts) => self.rollouts.set(rollouts, now),
+            Update::Object(object) => self.object.set(object, now),
             Update::Events(events) => {
                 for event in events.into_iter().filter(|event| !is_plain_read(event)) {
                     self.events.push_front(event);

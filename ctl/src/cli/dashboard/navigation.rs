@@ -7,6 +7,7 @@ pub(super) enum Page {
     Conditions,
     Rollout,
     Events,
+    Charts,
     Node,
     Processes,
     Log,

@@ -29,6 +29,11 @@ impl Intervals {
         let at_least = |share: Duration| wanted.max(share.saturating_mul(members));
         Self { node: wanted, lists: at_least(LIST_SHARE), status: at_least(STATUS_SHARE) }
     }
+
+    /// For the MusterConfig object. Its call asks all members again, and its changes take minutes.
+    pub(super) fn object(self) -> Duration {
+        self.status.saturating_mul(3)
+    }
 }
 
 /// A failure keeps the last value.

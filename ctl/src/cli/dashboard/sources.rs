@@ -8,8 +8,8 @@ use futures::future::pending;
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::describe_machine_request::Subject;
 use muster_messages::operator::{
-    DescribeMachineReply, DescribeMachineRequest, ListUnitsRequest, LogsRequest, MembersReply,
-    WatchEventsRequest,
+    ConfigStatusRequest, DescribeMachineReply, DescribeMachineRequest, ListUnitsRequest,
+    LogsRequest, MembersReply, WatchEventsRequest,
 };
 use muster_types::DEFAULT_PORT;
 use tokio::sync::{mpsc, watch};
@@ -32,6 +32,9 @@ const LOG_PAUSE: Duration = Duration::from_millis(20);
 /// Delay before a stream is opened again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Id of the condition that only a cluster with a MusterConfig object has.
+const GITOPS: &str = "gitops";
+
 pub(super) struct Sources {
     /// Each call uses a clone. So all share one connection, and the addresses that the cluster has reported.
     api: RefCell<ApiClient>,
@@ -40,6 +43,7 @@ pub(super) struct Sources {
     interval: Duration,
     /// The number of members; `None` until the cluster has answered.
     members: watch::Sender<Option<usize>>,
+    has_object: watch::Sender<bool>,
     updates: mpsc::Sender<Update>,
 }
 
@@ -50,6 +54,7 @@ impl Sources {
             alternatives: RefCell::default(),
             interval,
             members: watch::Sender::new(None),
+            has_object: watch::Sender::new(false),
             updates,
         }
     }
@@ -67,6 +72,7 @@ impl Sources {
                 never = Box::pin(self.status()) => match never {},
                 never = Box::pin(self.seek_leader()) => match never {},
                 never = Box::pin(self.rollouts()) => match never {},
+                never = Box::pin(self.object()) => match never {},
                 never = Box::pin(self.events()) => match never {},
                 never = Box::pin(node) => match never {},
                 never = Box::pin(log) => match never {},
@@ -124,8 +130,26 @@ impl Sources {
     async fn status(&self) -> Infallible {
         loop {
             let status = self.client().status_of_all().await;
+            if let Ok(status) = &status {
+                self.has_object.send_replace(status.conditions.iter().any(|it| it.id == GITOPS));
+            }
             self.send(Update::Status(status.map_err(|error| summary(&error)))).await;
             sleep(self.intervals().status).await;
+        }
+    }
+
+    /// Makes no call while the cluster has no object.
+    async fn object(&self) -> Infallible {
+        loop {
+            if !*self.has_object.borrow() {
+                self.send(Update::Object(Ok(None))).await;
+                self.has_object.subscribe().wait_for(|has_object| *has_object).await.ok();
+            }
+            let what = "show the state of the object";
+            let reply = self.client().config_status(what, ConfigStatusRequest {}).await;
+            let object = reply.map(|reply| reply.object).map_err(|error| summary(&error));
+            self.send(Update::Object(object)).await;
+            sleep(self.intervals().object()).await;
         }
     }
 

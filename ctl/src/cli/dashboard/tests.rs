@@ -1,11 +1,12 @@
 use std::time::Duration;
 
 use muster_messages::hello::NodeRole;
+use muster_messages::operator::chart_status::State as ChartState;
 use muster_messages::operator::rollout::{Node, Phase, Progress};
 use muster_messages::operator::{
-    AuditEntry, BootStatus, Check, Disk, Disruption, Interface, ListRolloutsReply, LogsReply,
-    MachineUsage, Member, MembersReply, NodeResources, NodeStatusReply, Process, Rollout,
-    StatusReply, Unit, disruption, member, unit,
+    AuditEntry, BootStatus, ChartStatus, Check, Disk, Disruption, Interface, ListRolloutsReply,
+    LogsReply, MachineUsage, Member, MembersReply, NodeConfigStatus, NodeResources,
+    NodeStatusReply, ObjectStatus, Process, Rollout, StatusReply, Unit, disruption, member, unit,
 };
 use muster_types::text::is_safe;
 use rand::rngs::StdRng;
@@ -124,6 +125,30 @@ fn failed_upgrade(workers: usize, text: &str) -> Model {
     model
 }
 
+/// Gives the leader deployed charts, and after them one that was rolled back.
+fn add_charts(model: &mut Model, deployed: usize, detail: &str) {
+    let chart = |name: String, state: ChartState| ChartStatus {
+        name,
+        namespace: "shop".to_owned(),
+        version: "1.2.3".to_owned(),
+        revision: 4,
+        state: state.into(),
+        ..ChartStatus::default()
+    };
+    let mut charts: Vec<_> =
+        (0..deployed).map(|number| chart(format!("app-{number}"), ChartState::Deployed)).collect();
+    let failed = chart("web".to_owned(), ChartState::RolledBack);
+    charts.push(ChartStatus { detail: detail.to_owned(), ..failed });
+    let mut status = model.status.value.clone().unwrap();
+    status.nodes[0].config = Some(NodeConfigStatus { charts, ..NodeConfigStatus::default() });
+    model.apply(Update::Status(Ok(status)));
+}
+
+fn add_object(model: &mut Model, message: &str) {
+    let [condition, reason, message] = ["Stalled", "Failed", message].map(str::to_owned);
+    model.apply(Update::Object(Ok(Some(ObjectStatus { condition, reason, message }))));
+}
+
 fn render(model: &Model, (width, height): (u16, u16), has_color: bool) -> (Buffer, Extent) {
     let (mut terminal, mut extent) =
         (Terminal::new(TestBackend::new(width, height)).unwrap(), Extent::default());
@@ -189,6 +214,45 @@ fn a_failed_upgrade_of_a_large_cluster_is_explained_on_80_by_24() {
             "08:00:00 node-down it does not start",
         ],
     );
+}
+
+#[test]
+fn charts_and_the_object_take_lines_only_where_there_are_any() {
+    let mut model = model(1);
+    let without = screen(&model);
+    assert!(!without.contains("Charts") && !without.contains("GitOps"), "{without}");
+    add_object(&mut model, "no such sysctl");
+    assert_shown(&model, &["GitOps", "MusterConfig Stalled (Failed): no such sysctl"]);
+    model.apply(Update::Object(Err("no answer".to_owned())));
+    assert_shown(&model, &["STALE MusterConfig"]);
+    model.apply(Update::Object(Ok(None)));
+    assert_eq!(screen(&model), without);
+    add_charts(&mut model, 1, "");
+    assert_shown(
+        &model,
+        &["Charts 1/2 deployed", "web rolled-back 1.2.3 4 shop\napp-0 deployed 1.2.3 4 shop"],
+    );
+}
+
+#[test]
+fn a_failed_chart_of_many_is_on_a_full_first_page_and_its_own_page_has_the_reason() {
+    let mut model = failed_upgrade(197, "it does not start");
+    add_charts(&mut model, 40, &format!("{}no such image", "a long reason ".repeat(12)));
+    assert_shown(
+        &model,
+        &[
+            "worker-197 worker silent",
+            "FAILED members-reachable",
+            "web rolled-back",
+            "<5> shows more",
+        ],
+    );
+    add_object(&mut model, "why");
+    assert_shown(&model, &["MusterConfig Stalled", "40/41 deployed"]);
+    press(&mut model, "5");
+    assert_shown(&model, &["MusterConfig Stalled", "web rolled-back 1.2.3 4 shop", "image\napp-0"]);
+    press(&mut model, "q:charts\n/app-39\n");
+    assert_shown(&model, &["NAMESPACE\napp-39 deployed 1.2.3 4 shop\n\n"]);
 }
 
 #[test]
@@ -311,12 +375,14 @@ fn a_larger_cluster_is_asked_less_often() {
 #[test]
 fn no_key_size_or_text_breaks_the_screen_or_reaches_the_terminal() {
     let text = "a\x1b[2J\u{9b}1m\r\u{202e}\t 界界界界界界界界 e\u{301}\u{200b} İ".repeat(9);
-    let keys: Vec<_> = "jkgGlpsw1234?/:NCMq!é\n\n\n\x1b\x1b\x08"
+    let keys: Vec<_> = "jkgGlpsw12345?/:NCMq!é\n\n\n\x1b\x1b\x08"
         .chars()
         .map(key)
         .chain([KeyCode::PageDown])
         .collect();
     let (mut model, mut random) = (failed_upgrade(12, &text), StdRng::seed_from_u64(69));
+    add_charts(&mut model, 5, &text);
+    add_object(&mut model, &text);
     for _ in 0..1500 {
         let most = if random.random() { 12 } else { 150 };
         let size = (random.random_range(0..most), random.random_range(0..most / 4));

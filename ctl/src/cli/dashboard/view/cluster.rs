@@ -1,4 +1,4 @@
-//! The first page: nodes, the rollout, conditions and events.
+//! The first page: nodes, the rollout, conditions, charts and events.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::text::Span;
 
+use super::charts;
 use super::sections::{brief_conditions, brief_events, brief_rollout, progress};
 use super::text::{
     BAD, BOLD, DIM, GOOD, Lines, PLAIN, Section, WARNING, decimal, mark, percent, plain, span,
@@ -43,15 +44,17 @@ pub(super) fn draw(model: &Model, frame: &mut Frame<'_>, area: Rect) -> Extent {
     let (rollout, conditions) =
         (brief_rollout(model, area.width), brief_conditions(model, area.width));
     let upper_wants = [2 + rows.len(), rollout.as_ref().map_or(0, Section::height)];
-    let lower_wants = [conditions.height(), LEAST_EVENTS];
-    // Conditions and events can count on a third of the lines.
+    let charts = charts::brief(model, area.width);
+    let lower_wants =
+        [conditions.height(), charts.as_ref().map_or(0, Section::height), LEAST_EVENTS];
+    // Conditions, charts and events can count on a third of the lines.
     let reserved =
-        u16::try_from(conditions.height() + LEAST_EVENTS).unwrap_or(u16::MAX).min(area.height / 3);
+        u16::try_from(lower_wants.iter().sum::<usize>()).unwrap_or(u16::MAX).min(area.height / 3);
     let [for_nodes, for_rollout] =
         stack(Rect { height: area.height - reserved, ..area }, upper_wants);
     let lower =
         Rect { y: for_rollout.bottom(), height: area.bottom() - for_rollout.bottom(), ..area };
-    let [for_conditions, mut for_events] = stack(lower, lower_wants);
+    let [for_conditions, for_charts, mut for_events] = stack(lower, lower_wants);
     for_events.height = area.bottom() - for_events.y;
     let height = usize::from(for_nodes.height.saturating_sub(2));
     nodes(model, &rows, cursor, (area.width, height)).draw(frame, for_nodes);
@@ -59,6 +62,9 @@ pub(super) fn draw(model: &Model, frame: &mut Frame<'_>, area: Rect) -> Extent {
         rollout.draw(frame, for_rollout);
     }
     conditions.draw(frame, for_conditions);
+    if let Some(charts) = charts {
+        charts.draw(frame, for_charts);
+    }
     brief_events(model, area.width, for_events.height).draw(frame, for_events);
     Extent { last: rows.len().saturating_sub(1), height }
 }

@@ -16,7 +16,7 @@ use crate::clock::format_span;
 const MAX_BANNER: usize = 3;
 
 const KEYS: [(&str, &str); 17] = [
-    ("1 2 3 4", "nodes, conditions, rollout, events"),
+    ("1 2 3 4 5", "nodes, conditions, rollout, events, charts"),
     ("enter, d", "open the node; on a unit, its log"),
     ("l", "log of musterd, or of the selected unit"),
     ("p", "all processes of the open node"),
@@ -29,7 +29,7 @@ const KEYS: [(&str, &str); 17] = [
     ("N C M", "sort by name, CPU, memory; again for the usual order"),
     ("s", "log: stop or continue scrolling"),
     ("w", "log: wrap or cut long lines"),
-    (":WORD", "nodes, conditions, rollout, events, quit, or a node's name"),
+    (":WORD", "nodes, conditions, rollout, events, charts, quit, or a node"),
     ("?", "this help"),
     ("q", "go back; on the first page, quit"),
     ("ctrl-c", "quit"),
@@ -119,7 +119,9 @@ pub(super) fn footer(model: &Model) -> Line<'static> {
         Page::Node => &[("enter", "log"), ("p", "processes"), ("esc", "back")],
         Page::Processes => &[("/", "filter"), ("C", "CPU"), ("M", "memory"), ("esc", "back")],
         Page::Log => &[("/", "search"), ("s", "scrolling"), ("w", "wrap"), ("esc", "back")],
-        Page::Conditions | Page::Rollout | Page::Events => &[("/", "filter"), ("esc", "back")],
+        Page::Conditions | Page::Rollout | Page::Events | Page::Charts => {
+            &[("/", "filter"), ("esc", "back")]
+        }
         Page::Help => &[("esc", "back")],
     };
     let mut line = Vec::new();

@@ -1,5 +1,6 @@
 //! Draws the model. Pure: the same model and size give the same screen.
 
+mod charts;
 mod cluster;
 mod frame;
 mod log;
@@ -34,6 +35,7 @@ pub(super) fn draw(model: &Model, has_color: bool, frame: &mut Frame<'_>) -> Ext
         }
         Page::Rollout => scrolled(model, sections::rollout(model, width, filter), frame, body),
         Page::Events => scrolled(model, sections::events(model, width, filter), frame, body),
+        Page::Charts => scrolled(model, charts::page(model, width, filter), frame, body),
         Page::Processes => node::draw_processes(model, frame, body),
         Page::Help => scrolled(model, frame::help(width), frame, body),
     };
