@@ -150,7 +150,10 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         port_probes: Vec::new(),
         traffic_probes: None,
         copied_identities: copied,
-        config: Some(config_message(own.name.to_string(), config, parts, outdated, &own.blanks)),
+        config: Some(wire::NodeConfigStatus {
+            charts: kubernetes.releases,
+            ..config_message(own.name.to_string(), config, parts, outdated, &own.blanks)
+        }),
         releases: releases.into_iter().map(release_message).collect(),
         snapshots: snapshots.map(snapshots_message),
         etcd_rejection: etcd_rejection.unwrap_or_default(),
@@ -273,6 +276,7 @@ fn config_message(
         pending: agreed::problem_messages(pending, BTreeMap::new()),
         drift: status.drift.into_iter().map(drift).collect(),
         unreachable: String::new(),
+        charts: Vec::new(),
         node_file_blanks: blanks.map(|blank| format!("{}: {}", blank.line, blank.path)).collect(),
         node_file: None,
     }

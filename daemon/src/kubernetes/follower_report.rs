@@ -44,6 +44,7 @@ impl Controller for FollowerReport {
             }
         }
         self.status.set_charts(charts);
+        self.status.set_chart_releases(Vec::new());
         let manifests = load(state, self.uploads.clone()).await;
         let mut problems = manifests.problems;
         self.progress.begin(version);

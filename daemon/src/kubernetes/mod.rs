@@ -2,6 +2,7 @@
 //! controllers. No problem of Kubernetes stops `musterd`: it is reported, and tried again.
 
 mod api_server_restart;
+pub(crate) mod chart_inputs;
 mod charts;
 mod corrupt_etcd;
 mod disk_gate;
@@ -392,6 +393,7 @@ impl KubernetesController {
             uploads: self.participant.releases.store().clone(),
         });
         let status = self.status.clone();
+        status.set_helm(installer.helm.clone());
         // These write the same parts of the status. In one task, a follower's last report cannot come after a leader's first.
         tasks.spawn("addons", async move {
             let ChartInstaller { group, helm, uploads, .. } = &*installer;

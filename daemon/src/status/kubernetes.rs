@@ -7,12 +7,14 @@ use std::sync::Arc;
 use muster_config::ApiAccess;
 use muster_kubernetes::balancer::ApiServerBalancer;
 use muster_kubernetes::dns::DnsCounters;
+use muster_kubernetes::helm::Helm;
 use muster_kubernetes::manifests::ALL_MANIFESTS;
 use muster_kubernetes::network::NetworkPaths;
 use muster_kubernetes::policy::{PodFeed, PolicyStatus};
 use muster_kubernetes::registry_logins::RegistryLogins;
 use muster_kubernetes::runtime::ContainerRuntime;
 use muster_kubernetes::spec::SpecReceiver;
+use muster_messages::operator::ChartStatus;
 use muster_state::feature_level::POD_CONFINEMENT;
 use muster_types::UnitDocuments;
 use muster_types::kubernetes::CommandLineFlags;
@@ -22,7 +24,7 @@ use muster_units::units::ProgramVersion;
 use muster_units::units::UnitName;
 use tracing::{info, warn};
 
-use super::{PartStatus, StatusReader, StatusWriter};
+use super::{ALL_CHARTS, PartStatus, StatusReader, StatusWriter};
 
 /// A part of Kubernetes that `musterd` itself runs. An earlier one may be the cause of a later one's problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,6 +97,10 @@ pub struct KubernetesStatus {
     pub manifests: Option<PartStatus>,
     /// The same for the charts.
     pub charts: Option<PartStatus>,
+    /// `None` on a worker, and until the units are started.
+    pub helm: Option<Helm>,
+    /// On the leader: the release of each chart.
+    pub releases: Vec<ChartStatus>,
     /// The version of the configuration that `floating` describes; `None` without their controller.
     pub floating_version: Option<ConfigVersion>,
     /// On a control-plane node: the floating addresses for which it does not stand by.
@@ -119,7 +125,7 @@ impl KubernetesStatus {
         let floating = self.floating_version.map(|of| self.floating_part(of));
         manifests
             .into_iter()
-            .chain(self.charts.clone().map(|part| part.in_version(version, "charts")))
+            .chain(self.charts.clone().map(|part| part.in_version(version, ALL_CHARTS)))
             .chain(floating.map(|part| part.in_version(version, ApiAccess::FLOATING_PATH)))
     }
 
@@ -262,6 +268,14 @@ impl StatusWriter {
 
     pub fn set_charts(&self, charts: PartStatus) {
         self.set(|node| &mut node.kubernetes.charts, Some(charts));
+    }
+
+    pub fn set_helm(&self, helm: Helm) {
+        self.node.send_modify(|node| node.kubernetes.helm = Some(helm));
+    }
+
+    pub fn set_chart_releases(&self, releases: Vec<ChartStatus>) {
+        self.set(|node| &mut node.kubernetes.releases, releases);
     }
 
     pub fn set_has_listed_nodes(&self, has_listed: bool) {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::time::Duration;
 
 use muster_types::text::quoted;
 use muster_types::{NodeName, Subnet};
@@ -10,7 +11,7 @@ use serde_json::Value as Json;
 
 use super::presets::PRESETS;
 use super::registries;
-use super::value::not_redacted;
+use super::value::{not_redacted, seconds};
 
 /// Helm's limit for the name of a release.
 const MAX_RELEASE_NAME: usize = 53;
@@ -89,6 +90,12 @@ pub(super) fn version(text: &str) -> Result<String, String> {
     (is_exact && text.len() <= MAX_TEXT)
         .then(|| text.to_owned())
         .ok_or_else(|| format!("{} is not an exact version, such as 1.2.3", quoted(text)))
+}
+
+pub(super) fn timeout(text: &str) -> Result<Duration, String> {
+    let seconds = seconds(text).filter(|seconds| (10..=24 * 3600).contains(seconds));
+    let expected = || format!("{} is not a time from 10s to 1d, such as 10m", quoted(text));
+    seconds.map(Duration::from_secs).ok_or_else(expected)
 }
 
 pub(super) fn check_values(values: &Json) -> Result<(), String> {

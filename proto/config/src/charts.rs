@@ -128,6 +128,10 @@ impl Entry {
             source: (!is_uninstalled).then(|| self.source(uploads)).transpose()?,
             // As text, because Helm reads YAML 1.1, and takes a null as the removal of a default.
             values: self.node.get(field::VALUES.path()).map_or_default(write::document).into(),
+            adopts: field::ADOPT.find(&self.node) == Some(true),
+            rolls_back: field::ROLLBACK.find(&self.node).flatten(),
+            timeout: field::TIMEOUT.find(&self.node).unwrap_or_default(),
+            attempt: field::ATTEMPT.find(&self.node).unwrap_or_default(),
         })
     }
 

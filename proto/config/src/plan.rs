@@ -95,7 +95,8 @@ fn node_changes(
     });
     let concerns_node = |change: &SettingChange| {
         role == Role::ControlPlane
-            || change.restarts.is_none_or(|unit| unit == MACHINE || is_worker_unit(unit))
+            || !super::charts::has(&change.path)
+                && change.restarts.is_none_or(|unit| unit == MACHINE || is_worker_unit(unit))
     };
     changes.filter(concerns_node).collect()
 }

@@ -301,16 +301,20 @@ pub(super) const TIME_UNITS: [(char, u64); 4] = [('d', 86_400), ('h', 3_600), ('
 
 /// A number with one unit, or `off`.
 pub(super) fn interval(text: &str) -> Result<Option<Duration>, String> {
-    let seconds = TIME_UNITS
-        .into_iter()
-        .find_map(|(unit, size)| size.checked_mul(parse_digits(text.strip_suffix(unit)?)?));
-    match seconds {
+    match seconds(text) {
         Some(seconds) if SNAPSHOT_INTERVALS.contains(&seconds) => {
             Ok(Some(Duration::from_secs(seconds)))
         }
         _ if text == "off" => Ok(None),
         _ => Err(format!("{} is not `off` or a time from 5s to 30d, such as 6h", quoted(text))),
     }
+}
+
+/// Reads a number with its unit, such as `5m`.
+pub(super) fn seconds(text: &str) -> Option<u64> {
+    TIME_UNITS
+        .into_iter()
+        .find_map(|(unit, size)| size.checked_mul(parse_digits(text.strip_suffix(unit)?)?))
 }
 
 pub(super) fn timestamp(text: &str) -> Result<UnixMillis, String> {
@@ -337,7 +341,8 @@ pub(super) fn sysctl_value(text: &str) -> Result<String, String> {
         || text.len() > MAX_SYSCTL_VALUE
         || text.chars().any(|c| c.is_control() && c != '\t')
     {
-        return Err(format!("{} is not one line with a value", quoted(text)));
+        // The value may be a key, so the message does not repeat it.
+        return Err(format!("must be one line with a value, of at most {MAX_SYSCTL_VALUE} bytes"));
     }
     Ok(words.join(" "))
 }

@@ -55,7 +55,7 @@ objects! {
         creation_timestamp: String, deletion_timestamp: Option<String>,
         labels: Labels, annotations: Labels, owner_references: Vec<Reference>,
     }
-    Reference { kind: String, uid: String, controller: bool }
+    Reference { kind: String, name: String, uid: String, controller: bool }
     /// The least that a watch needs to know about an object.
     IdentifiedObject { metadata: Identity }
     Identity { namespace: String, name: String, resource_version: Option<String> }
@@ -73,7 +73,8 @@ objects! {
     /// The body of a refusal.
     Status { code: Option<i64>, message: String }
     VersionInfo { git_version: String }
-    ApiGroup { preferred_version: GroupVersion }
+    ApiGroupList { groups: Vec<ApiGroup> }
+    ApiGroup { preferred_version: GroupVersion, versions: Vec<GroupVersion> }
     GroupVersion { group_version: String }
     ApiResourceList { resources: Vec<ApiResource> }
     ApiResource { name: String, kind: String, version: String, namespaced: bool }
@@ -108,13 +109,14 @@ objects! {
     PodStatus {
         phase: String, message: Option<String>, start_time: String,
         conditions: Vec<Condition>, container_statuses: Vec<ContainerStatus>,
+        init_container_statuses: Vec<ContainerStatus>,
         #[serde(rename = "podIP")] pod_ip: String,
         #[serde(rename = "podIPs")] pod_ips: Vec<PodIp>,
     }
     PodIp { ip: String }
-    ContainerStatus { ready: bool, state: ContainerState }
+    ContainerStatus { name: String, ready: bool, state: ContainerState, last_state: ContainerState }
     ContainerState { waiting: StateDetails, terminated: StateDetails }
-    StateDetails { reason: String, message: Option<String> }
+    StateDetails { reason: String, message: Option<String>, exit_code: i64 }
     LifecycleHandler { sleep: Option<SleepAction>, exec: Option<ExecAction>, http_get: Option<HttpGetAction> }
     SleepAction { seconds: u64 }
     ExecAction { command: Vec<String> }
@@ -123,10 +125,22 @@ objects! {
     PodDisruptionBudget { metadata: Metadata, spec: BudgetSpec, status: BudgetStatus }
     BudgetSpec { selector: Option<LabelSelector> }
     BudgetStatus { disruptions_allowed: i64 }
-    /// A `DaemonSet`, a `Deployment` or a `StatefulSet`.
+    /// A `DaemonSet`, a `Deployment`, a `StatefulSet` or a `Job`.
     Workload { metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus }
-    WorkloadSpec { replicas: Option<i64> }
-    WorkloadStatus { observed_generation: i64, replicas: i64, ready_replicas: i64, desired_number_scheduled: i64, number_ready: i64 }
+    WorkloadSpec {
+        replicas: Option<i64>, paused: bool, suspend: bool, selector: LabelSelector, update_strategy: UpdateStrategy,
+        ordinals: Ordinals, volume_claim_templates: Vec<AnyObject>,
+        persistent_volume_claim_retention_policy: ClaimRetention,
+    }
+    UpdateStrategy { r#type: String, rolling_update: RollingUpdate }
+    RollingUpdate { partition: i64 }
+    Ordinals { start: i64 }
+    ClaimRetention { when_scaled: String }
+    WorkloadStatus {
+        observed_generation: i64, replicas: i64, ready_replicas: i64, updated_replicas: i64,
+        desired_number_scheduled: i64, number_ready: i64, updated_number_scheduled: i64,
+        current_revision: String, update_revision: String, conditions: Vec<Condition>,
+    }
 }
 
 objects! {
@@ -156,7 +170,7 @@ objects! {
     ApiService { metadata: Metadata, spec: ApiServiceSpec, status: ApiServiceStatus }
     ApiServiceSpec { service: Option<IgnoredAny> }
     ApiServiceStatus { conditions: Vec<Condition> }
-    Event { involved_object: Reference, message: String }
+    Event { involved_object: Reference, message: String, last_timestamp: String }
     Lease { metadata: Metadata, spec: LeaseSpec }
     LeaseSpec { holder_identity: String, renew_time: String }
     /// A role or a binding. Muster only compares them with its own.
@@ -169,6 +183,20 @@ objects! {
     ExecCredential { status: CredentialStatus }
     CredentialStatus { expiration_timestamp: Option<String> }
     StorageClass { metadata: Metadata, provisioner: String, reclaim_policy: String }
+}
+
+// The objects of charts.
+objects! {
+    /// An object of any kind, with its kind.
+    TypedObject { api_version: String, kind: String, metadata: Metadata }
+    /// A `CustomResourceDefinition`.
+    Definition { metadata: Metadata, spec: DefinitionSpec, status: DefinitionStatus }
+    DefinitionSpec { group: String, names: DefinitionNames, versions: Vec<DefinitionVersion> }
+    DefinitionNames { kind: String }
+    /// A change replaces the whole list of versions, so each keeps its `other_fields`.
+    #[derive(Serialize)]
+    DefinitionVersion { name: String, #[serde(flatten)] other_fields: Map<String, Value> }
+    DefinitionStatus { conditions: Vec<Condition>, stored_versions: Vec<String> }
 }
 
 // The object of GitOps. init/kubernetes/src/api/muster_config.yaml defines it.

@@ -347,6 +347,21 @@ pub struct HelmChart {
     pub source: Option<ChartSource>,
     /// YAML, with secrets.
     pub values: zeroize::Zeroizing<String>,
+    /// Muster may take over a release that it has not installed.
+    pub adopts: bool,
+    /// Whether a failed upgrade is taken back; `None` leaves that to the chart's objects.
+    pub rolls_back: Option<bool>,
+    /// Time for which a workload may make no progress.
+    pub timeout: std::time::Duration,
+    /// Another number repeats a change that has failed.
+    pub attempt: u32,
+}
+
+impl HelmChart {
+    /// Returns `NAMESPACE/NAME`.
+    pub fn release(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
 }
 
 /// Omits the values.

@@ -75,7 +75,7 @@ fn charts_come_from_a_registry_leave_on_request_and_outlive_their_leader() {
     });
 }
 
-fn helm(host: &LabHost, arguments: &[&str]) -> Result<String> {
+pub(super) fn helm(host: &LabHost, arguments: &[&str]) -> Result<String> {
     let mut helm = host.client(prepared().join("helm"));
     output_of(helm.args(arguments).current_dir(host.dir()).env("HOME", host.dir()))?.success()
 }
@@ -113,7 +113,11 @@ fn write_directory(server: &LabHost, directory: &Path) -> Result<()> {
     )?)
 }
 
-fn patch(cluster: &LabCluster, charts: &Value, options: &[&str]) -> Result<CommandOutput> {
+pub(super) fn patch(
+    cluster: &LabCluster,
+    charts: &Value,
+    options: &[&str],
+) -> Result<CommandOutput> {
     let patch = json!({"cluster": {"helmCharts": charts}}).to_string();
     cluster.ctl(&[&["config", "patch", "-p", &patch], options].concat())
 }
@@ -140,8 +144,11 @@ fn a_failure_has_its_reason_and_leaves_the_release(
         (json!({"version": "9.9.9"}), "9.9.9"),
         (json!({"repository": "http://127.0.0.1:1"}), "127.0.0.1:1"),
     ] {
-        let error = patch(cluster, &json!({"web": change}), &["--wait"])?.failure(1)?;
-        ensure!(error.contains(reason) && !error.contains(SECRET), "{error}");
+        // The dry run refuses the first, and the second becomes a version.
+        for options in [&["--wait"][..], &["--wait", "--no-preview"]] {
+            let error = patch(cluster, &json!({"web": change}), options)?.failure(1)?;
+            ensure!(error.contains(reason) && !error.contains(SECRET), "{error}");
+        }
         eventually("the reason in the status", || {
             let status = cluster.run("config status -o json")?.json()?;
             let node = &status["nodes"][0];
@@ -153,7 +160,7 @@ fn a_failure_has_its_reason_and_leaves_the_release(
             ("config status", [0].as_slice()),
             ("config get", &[0]),
             ("config diff", &[2]),
-            ("health", &[0, 3]),
+            ("health", &[3]),
             ("logs musterd -n all --tail all", &[0]),
         ] {
             cluster.ensure_hidden(SECRET, line, codes)?;
@@ -193,7 +200,7 @@ fn a_chart_comes_from_a_private_registry(
     ];
     eventually("the push", || helm(server, &push))?;
     let chart = json!({"namespace": "shop", "chart": format!("oci://{host}/web"), "version": "1.0.0", "plainHttp": true});
-    patch(cluster, &json!({"other": chart}), &["--wait"])?.failure(1)?;
+    patch(cluster, &json!({"other": chart}), &["--wait", "--no-preview"])?.failure(1)?;
     let login = json!({"machine": {"registries": {"config": {host: {"auth": {"username": "me", "password": SECRET}}}}}});
     cluster.ctl(&["config", "patch", "--wait", "-p", &login.to_string()])?.success()?;
     kubectl.run("get configmap other -n shop")?.success().map(drop)

@@ -17,6 +17,7 @@ use muster_types::VERSION;
 use serde_json::{Value, json};
 
 use super::availability::repeat_during;
+use super::chart_records;
 use super::kubectl::{Kubectl, until_ready};
 
 const SERVER: &str = "exec httpd -f -p 8080 -h /etc";
@@ -57,6 +58,7 @@ fn workloads_keep_running_and_stay_confined_through_the_upgrade_and_its_finish()
         // One of the pods has a directory of its host.
         let label = "label namespace default pod-security.kubernetes.io/enforce=privileged";
         scene.kubectl.run(label)?.success()?;
+        chart_records::install_before_upgrade(&cluster, &scene.kubectl)?;
         let server = scene.start_workloads()?;
         let (friend, stranger) = (scene.pod("friend")?, scene.pod("stranger")?);
         let policy_holds = || admits_only(server, &friend, &stranger);
@@ -72,6 +74,7 @@ fn workloads_keep_running_and_stay_confined_through_the_upgrade_and_its_finish()
         scene.only_new_namespaces_are_confined()?;
         let after = scene.kubectl.run(PODS)?.success()?;
         ensure!(after == before, "pods have restarted: {before} and {after}");
+        chart_records::check_after_upgrade(&cluster, &scene.kubectl)?;
         cluster.until_healthy()
     });
 }

@@ -2,6 +2,9 @@
 //! the control plane of Kubernetes takes two cores while it starts.
 
 mod availability;
+mod chart_app;
+mod chart_changes;
+mod chart_records;
 mod charts;
 mod components;
 mod cordons;

@@ -7,7 +7,7 @@ use muster_tests::machines::{in_workspace, prepared};
 use muster_tests::{ClusterPlan, LabCluster, exclusive_scenario};
 use serde_json::{Value, json};
 
-use super::kubectl::{Kubectl, until_ready, until_shown};
+use super::kubectl::{Kubectl, until_ready};
 use super::machine::minor;
 
 const ADDONS: &str = include_str!("../../../docs/guide/addons.md");
@@ -60,7 +60,7 @@ fn the_guides_recipes_let_node_agents_run() {
         let archive = format!("{home}/agent-1.0.0.tgz");
         cluster.run(&format!("config upload {archive}"))?.success()?;
 
-        let mut charts = json!({"plain": {"namespace": "plain", "chart": "agent"}});
+        let mut charts = json!({});
         let names = ["cilium", "spegel", "gpu-operator"];
         for name in names {
             charts[name] = entry_of(name)?;
@@ -79,7 +79,9 @@ fn the_guides_recipes_let_node_agents_run() {
 
         // Without a remedy the same chart gets no pod. Pod Security needs 1.23.
         if minor()? >= 23 {
-            until_shown("violates PodSecurity", || kubectl.run("get events -n plain"))?;
+            let plain = "cluster: {helmCharts: {plain: {namespace: plain, chart: agent, timeout: 10s}}}";
+            let error = cluster.ctl(&["config", "patch", "--wait", "-p", plain])?.failure(1)?;
+            ensure!(error.contains("violates PodSecurity"), "{error}");
             let pods = kubectl.run("get pods -n plain -o name")?.success()?;
             ensure!(pods.is_empty(), "{pods}");
         }

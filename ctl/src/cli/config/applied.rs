@@ -3,10 +3,11 @@
 use muster_config::{
     CLUSTER_CONFIG, ChangeImpact, FieldDefinition, RestartTarget, managed_elsewhere,
 };
-use muster_messages::operator::{ApplyConfigReply, ConfigChange, ConfigChanges};
+use muster_messages::operator::{ApplyConfigReply, ChartConsent, ConfigChange, ConfigChanges};
 use muster_types::text::short_list;
 use serde::Serialize;
 
+use super::chart_changes::{self, ChartView};
 use super::error::ApplyError;
 use super::options::{ApplyOptions, Mode};
 use super::status::{take_warnings, wait_until_applied};
@@ -25,6 +26,10 @@ pub(super) struct Applied {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) confirm_within_ms: Option<u64>,
     changes: Vec<ChangesView>,
+    charts: Vec<ChartView>,
+    /// The consent to all that the charts would lose.
+    #[serde(skip)]
+    pub(super) consents: Vec<ChartConsent>,
     /// All that needs consent.
     pub(super) removals: Vec<String>,
     unused_patches: Vec<String>,
@@ -40,8 +45,15 @@ pub(super) struct Applied {
 
 impl Applied {
     pub(super) fn new(reply: ApplyConfigReply, dry_run: bool) -> Self {
-        let ApplyConfigReply { version, changed, changes, unused_patches, problems: nodes, .. } =
-            reply;
+        let ApplyConfigReply {
+            version,
+            changed,
+            changes,
+            unused_patches,
+            problems: nodes,
+            charts,
+            ..
+        } = reply;
         let (mut problems, mut failures, mut unchecked) = (Vec::new(), Vec::new(), Vec::new());
         for mut node in nodes {
             let warnings = take_warnings(&mut node);
@@ -57,6 +69,8 @@ impl Applied {
             dry_run,
             confirm_within_ms: None,
             changes: changes.into_iter().map(ChangesView::from).collect(),
+            consents: chart_changes::consents(&charts),
+            charts: charts.into_iter().map(ChartView::from).collect(),
             removals: Vec::new(),
             unused_patches,
             problems,
@@ -71,7 +85,7 @@ impl Applied {
         let mut warnings = preview.problems;
         warnings.retain(|warning| !self.problems.contains(warning));
         let unchecked = if self.unchecked.is_empty() { preview.unchecked } else { self.unchecked };
-        Self { removals: preview.removals, warnings, unchecked, ..self }
+        Self { removals: preview.removals, charts: preview.charts, warnings, unchecked, ..self }
     }
 
     fn settings(&self) -> impl Iterator<Item = &ChangeView> {
@@ -84,9 +98,16 @@ impl Applied {
         live.map_or(Ok(()), |live| Err(ApplyError::NotStaged(live.path.clone())))
     }
 
-    /// Returns the changes of each node, as text.
+    /// Returns the changes of each node and of each chart, as text.
     pub(super) fn changes(&self) -> String {
-        self.changes.iter().map(ChangesView::text).collect::<Vec<_>>().join("\n")
+        self.sections().collect::<Vec<_>>().join("\n")
+    }
+
+    fn sections(&self) -> impl Iterator<Item = String> {
+        self.changes
+            .iter()
+            .map(ChangesView::text)
+            .chain(self.charts.iter().filter_map(ChartView::text))
     }
 
     /// Shows it, then waits and reboots as the options say. Fails if a dry run has found problems.
@@ -184,6 +205,8 @@ impl ChangeView {
         match (before.as_deref().map(one_line), after.as_deref().map(one_line)) {
             (None, Some(after)) => format!("  + {path}: {after}  ({effect})"),
             (Some(before), None) => format!("  - {path}: {before}  ({effect})"),
+            // Both are redacted.
+            (before, after) if before == after => format!("  ~ {path}  ({effect})"),
             (before, after) => {
                 let [before, after] = [before, after].map(Option::unwrap_or_default);
                 format!("  ~ {path}: {before} -> {after}  ({effect})")
@@ -201,8 +224,7 @@ impl Render for Applied {
         let problems = self.problems.iter().chain(&self.warnings);
         let problems = problems.map(|problem| format!("! {problem}"));
         let removals = (!self.removals.is_empty()).then(|| list_removals(&self.removals));
-        let changes = self.changes.iter().map(ChangesView::text);
-        changes.chain(removals).chain(problems).collect::<Vec<_>>().join("\n")
+        self.sections().chain(removals).chain(problems).collect::<Vec<_>>().join("\n")
     }
 
     fn prose(&self) -> String {

@@ -3,6 +3,7 @@
 mod addon;
 mod applied;
 mod apply;
+mod chart_changes;
 mod diff;
 mod edit;
 mod error;

@@ -43,6 +43,7 @@ pub(crate) struct ApplyOptions {
 
 /// Options for the steps before and after a change.
 #[derive(Debug, Clone, Default, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct Safety {
     /// Remove settings, objects, snapshots, disks and interfaces without a question
     #[arg(long)]
@@ -51,7 +52,10 @@ pub(crate) struct Safety {
     /// still need --yes
     #[arg(long)]
     pub(super) no_preview: bool,
-    /// Wait until every node has applied the version, at most for --timeout; fail if one cannot
+    /// Show the values of the fields that charts change; they may be secrets
+    #[arg(long)]
+    pub(super) show_secrets: bool,
+    /// Wait until every node has applied the version and every chart is ready, at most for --timeout; fail if one cannot
     #[arg(long)]
     pub(super) wait: bool,
     #[arg(from_global)]

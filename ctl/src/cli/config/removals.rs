@@ -8,6 +8,7 @@ use muster_types::text::short_list;
 use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::Value;
 
+use super::chart_changes;
 use super::fetch::StoredFiles;
 
 /// The values of a node's `node.yaml` that a change concerns, by their paths.
@@ -31,6 +32,7 @@ pub(super) fn list(
     let new = ClusterConfig::unchecked(after).with_rule(before.rule);
     lines.extend(of_node_files(&old, &new, nodes, reply));
     lines.extend(manifests(reply).flat_map(objects));
+    lines.extend(chart_changes::removals(&reply.charts));
     lines
 }
 

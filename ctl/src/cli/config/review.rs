@@ -1,6 +1,7 @@
 //! The one way to a new version: a dry run, the consent to all that it removes, then the change.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use muster_config::{ClusterConfig, keeps_object_file, redact};
 use muster_messages::operator::{ApplyConfigReply, ApplyConfigRequest};
@@ -17,6 +18,9 @@ use crate::cli::confirm::{confirm, confirm_removals, has_terminal};
 use crate::cli::upload_file::hooks_notice;
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError};
 use crate::output::print_notices;
+
+/// Least time limit of a dry run that may download and render charts.
+const CHARTS_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Sends a new version, unless its dry run fails or it removes something without consent.
 pub(super) async fn review_and_apply(
@@ -51,7 +55,10 @@ pub(super) async fn review_and_apply(
         // A version that comes between may have more to lose.
         options.if_version.get_or_insert(preview.version);
     }
-    let reply = send(api, &files, request(&files, &options)).await?;
+    let chart_consents = preview.consents.clone();
+    let reply =
+        send(api, &files, ApplyConfigRequest { chart_consents, ..request(&files, &options) })
+            .await?;
     let mut applied = Applied::new(reply, false).after(preview);
     if applied.changed {
         applied.confirm_within_ms = options.trial().map(whole_millis);
@@ -75,7 +82,9 @@ async fn preview(
 ) -> Result<Applied, ApplyError> {
     let only_losses = options.safety.no_preview && !options.dry_run;
     let is_preview = !only_losses && !options.dry_run;
-    let message = ApplyConfigRequest { is_preview, only_losses, ..request(files, options) };
+    let show_secrets = options.safety.show_secrets;
+    let message =
+        ApplyConfigRequest { is_preview, only_losses, show_secrets, ..request(files, options) };
     let reply = dry_run(api, files, message).await?;
     if let Some(name) = options.implied_name.clone()
         && let Some(removals) = removals::of_other_upload(&reply, &name)
@@ -133,7 +142,8 @@ async fn dry_run(
 ) -> Result<ApplyConfigReply, ApplyError> {
     // It waits for silent nodes, for longer than a short --timeout, and may ask nodes twice.
     let timeout = api.timeout();
-    api.set_timeout(timeout.max(2 * CALL_TIMEOUT));
+    let has_charts = ClusterConfig::parse(files).is_ok_and(|config| !config.charts().is_empty());
+    api.set_timeout(timeout.max(if has_charts { CHARTS_TIMEOUT } else { 2 * CALL_TIMEOUT }));
     let reply = send(api, files, ApplyConfigRequest { dry_run: true, ..message }).await;
     api.set_timeout(timeout);
     reply

@@ -84,12 +84,20 @@ impl OperatorContext {
     pub(super) async fn apply_config(
         &self,
         caller: &CallContext,
-        request: wire::ApplyConfigRequest,
+        mut request: wire::ApplyConfigRequest,
     ) -> Result<wire::ApplyConfigReply, Status> {
-        let options = DryRun { is_preview: request.is_preview, only_losses: request.only_losses };
+        let options = DryRun {
+            is_preview: request.is_preview,
+            only_losses: request.only_losses,
+            shows_secrets: request.show_secrets,
+        };
         let dry_run = request.dry_run.then_some(options);
+        if request.dry_run && request.show_secrets {
+            self.allow_secrets(caller, "the dry run of charts").await?;
+        }
+        let consents = std::mem::take(&mut request.chart_consents);
         let apply = parse_apply(caller.actor, request)?;
-        Ok(self.operations.apply_config(caller, apply, dry_run).await?)
+        Ok(self.operations.apply_config(caller, apply, dry_run, &consents).await?)
     }
 
     pub(super) async fn confirm_config(
@@ -129,6 +137,7 @@ impl OperatorContext {
             version: state.config_version().0,
             trial: trial(&state, self.group.deadline_time()),
             nodes: nodes.into_iter().map(config_status_of).collect(),
+            object: crate::self_management::gitops::recorded_status(&state),
         })
     }
 }

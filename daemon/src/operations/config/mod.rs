@@ -1,5 +1,6 @@
 //! Applies a version of the configuration: checks it, compares it with the current one for each node, and commits it.
 
+mod charts;
 mod losses;
 pub(crate) mod node_checks;
 mod ownership;
@@ -28,6 +29,8 @@ pub(crate) struct DryRun {
     pub(crate) is_preview: bool,
     /// It asks only the nodes that the losses depend on.
     pub(crate) only_losses: bool,
+    /// It returns the values of the fields that charts change.
+    pub(crate) shows_secrets: bool,
 }
 
 impl Operations {
@@ -36,29 +39,53 @@ impl Operations {
         caller: &Caller,
         mut apply: ApplyConfig,
         dry_run: Option<DryRun>,
+        consents: &[wire::ChartConsent],
     ) -> Result<wire::ApplyConfigReply, OperationError> {
         let state = self.before_change().await?;
         let ownership_notice = ownership::respect(&state, &mut apply)?;
         let override_notice = overridden(&state, &apply.files);
         // The files of an older version may have fields that this one no longer knows.
         let old = agreed::of_state(&state).unwrap_or_default();
-        let new = parse_new(&state, &apply.files)?;
+        let new = Arc::new(parse_new(&state, &apply.files)?);
         self.check_uploads(&old, &new)?;
         let old_manifests = old.manifests();
         let new_manifests = new.manifests();
         let compared_state = Arc::clone(&state);
         let files = apply.files.clone();
+        let compared = (old.clone(), Arc::clone(&new));
         let mut reply =
-            spawn_blocking(move || compare(&compared_state, &old, &new, &files)).await??;
+            spawn_blocking(move || compare(&compared_state, &compared.0, &compared.1, &files))
+                .await??;
         if let Some(dry_run) = dry_run {
             state.check_config(&apply, self.group.deadline_time())?;
             let request = node_checks::request(&apply.files, agreed::list_rule(&state));
-            let mut losses = Box::pin(self.dry_run(caller, request, dry_run, &mut reply)).await?;
+            let of_charts = async {
+                state.kubernetes()?;
+                Some(
+                    self.preview_charts(
+                        caller,
+                        [&old, &new],
+                        dry_run.only_losses,
+                        dry_run.shows_secrets,
+                    )
+                    .await,
+                )
+            };
+            let of_nodes = self.dry_run(caller, request, dry_run, &mut reply);
+            let (losses, charts) = tokio::join!(Box::pin(of_nodes), Box::pin(of_charts));
+            let mut losses = losses?;
+            let charts = charts.unwrap_or_default();
+            reply.charts = charts.charts;
+            reply.problems.extend(charts.problems);
             let store = self.participant.releases.store().clone();
             let lost = move || losses::of_manifests(&old_manifests, &new_manifests, &store);
             losses.manifests = spawn_blocking(lost).await?;
             reply.losses = Some(losses);
         } else {
+            if !consents.is_empty() {
+                state.check_config(&apply, self.group.deadline_time())?;
+                Box::pin(self.record_consents(&new, consents)).await?;
+            }
             Box::pin(self.commit_config(caller, &state, apply, &mut reply)).await?;
         }
         reply.problems.extend(ownership_notice);

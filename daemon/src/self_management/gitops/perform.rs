@@ -81,13 +81,15 @@ async fn apply(
         by: caller.actor,
     };
     if is_trial {
-        let preview = DryRun { is_preview: true, only_losses: false };
-        for node in operations.apply_config(caller, apply.clone(), Some(preview)).await?.problems {
+        let preview = DryRun { is_preview: true, only_losses: false, shows_secrets: false };
+        for node in
+            operations.apply_config(caller, apply.clone(), Some(preview), &[]).await?.problems
+        {
             if let Some(wire::ConfigProblem { path, message, .. }) = node.failures().next() {
                 return Err(OperationError::invalid(format!("{}: {path}: {message}", node.node)));
             }
         }
     }
-    operations.apply_config(caller, apply, None).await?;
+    operations.apply_config(caller, apply, None, &[]).await?;
     Ok(())
 }

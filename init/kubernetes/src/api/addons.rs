@@ -3,17 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use muster_kubernetes_objects::{ApiService, Condition, Event, List, Pod, Workload};
 use muster_types::UnixMillis;
 use muster_types::kubernetes::{HelmChart, ObjectName};
 use muster_types::text::sanitize;
 
-use super::{ApiError, KubernetesApiClient};
-
-/// The kinds of `apps/v1` that run pods, and their collections.
-const WORKLOADS: [(&str, &str); 3] =
-    [("DaemonSet", "daemonsets"), ("Deployment", "deployments"), ("StatefulSet", "statefulsets")];
+use super::{ApiError, KubernetesApiClient, workloads};
 
 /// Time for which a new pod may wait for its pod network, as on a node that has just joined.
 const SANDBOX_PATIENCE: Duration = Duration::from_secs(30);
@@ -38,7 +33,9 @@ pub async fn unready_workloads(
     objects: &[(String, ObjectName)],
 ) -> Result<Vec<String>, ApiError> {
     let mut lines = Vec::new();
-    for (kind, collection) in WORKLOADS {
+    for (_, kind, collection) in
+        workloads::KINDS.into_iter().filter(|(_, kind, _)| *kind != workloads::JOB)
+    {
         let of_chart = |workload: Workload| {
             let is_owner = |chart: &&HelmChart| {
                 workload.metadata.annotation("meta.helm.sh/release-name") == chart.name
@@ -69,17 +66,8 @@ pub async fn unready_workloads(
     Ok(lines)
 }
 
-/// Also counts the pods of an earlier template as missing while a newer pod is unavailable: that is a stuck upgrade.
 fn shortage(setting: &str, kind: &str, workload: &Workload) -> Option<String> {
-    let Workload { metadata, spec, status } = workload;
-    let (wanted, ready) = match kind {
-        "DaemonSet" => (status.desired_number_scheduled, status.number_ready),
-        _ => (spec.replicas.unwrap_or(1).max(status.replicas), status.ready_replicas),
-    };
-    (ready < wanted || status.observed_generation < metadata.generation).then(|| {
-        let name = metadata.full_name();
-        sanitize(&format!("{setting}: {kind} {name} has {ready} of {wanted} pods ready"))
-    })
+    workloads::shortage(kind, workload).map(|lack| format!("{setting}: {lack}"))
 }
 
 /// Returns a line for each API that a Service serves, and that does not answer.
@@ -137,34 +125,10 @@ pub async fn stuck_nodes(
 
 /// A pod that asks for another runtime, for kernel parameters or for further networks may fail by its own fault.
 fn lacks_sandbox(Pod { metadata, spec, status }: &Pod, now: UnixMillis) -> bool {
-    let started = status.start_time.parse::<Timestamp>().ok();
-    let started = started.map(|at| UnixMillis::from_millis(at.as_millisecond()));
     spec.runtime_class_name.is_none()
         && spec.security_context.sysctls.is_none()
         && !metadata.annotations.contains_key("k8s.v1.cni.cncf.io/networks")
         && !spec.host_network
         && status.pod_ip.is_empty()
-        && started.is_some_and(|at| now.saturating_duration_since(at) > SANDBOX_PATIENCE)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_workload_is_ready_only_with_all_pods_of_its_present_template() {
-        for (replicas, status, is_short) in [
-            (2, json!({"observedGeneration": 2, "replicas": 2, "readyReplicas": 2}), false),
-            (0, json!({"observedGeneration": 2}), false),
-            (2, json!({"observedGeneration": 2, "replicas": 2, "readyReplicas": 1}), true),
-            (2, json!({"observedGeneration": 2, "replicas": 3, "readyReplicas": 2}), true),
-            (2, json!({"observedGeneration": 1, "replicas": 2, "readyReplicas": 2}), true),
-        ] {
-            let workload = json!({"metadata": {"generation": 2}, "spec": {"replicas": replicas}, "status": status});
-            let read = crate::api::parse(&workload).unwrap();
-            assert_eq!(shortage("a", "Deployment", &read).is_some(), is_short, "{workload}");
-        }
-    }
+        && workloads::age(&status.start_time, now) > SANDBOX_PATIENCE
 }

@@ -7,9 +7,11 @@ use std::time::Duration;
 use std::{any, fmt, iter};
 
 use bytes::Bytes;
-use hyper::{Method, Request, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::{Method, Request, Response, StatusCode, header};
 use kube::core::Status;
-use muster_kubernetes_objects::{AnyObject, List};
+use muster_kubernetes_objects::{AnyObject, List, Metadata};
 use muster_types::error::chain;
 use muster_types::text::sanitize;
 use serde::de::DeserializeOwned;
@@ -17,7 +19,8 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::transport::{PAGE, Patience, Server};
+use super::transport::{PAGE, Patience, Server, Transport};
+use super::untyped::UntypedObject;
 use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
 
 /// A call waits this long for a busy server. Its caller reports a longer overload.
@@ -74,9 +77,29 @@ pub enum WriteVerb {
     StrategicMerge,
     /// Server-side apply.
     Apply,
+    /// The same in the name of Helm, so that a field goes which an earlier Helm has set.
+    ApplyAsHelm,
+    /// The dry run of that.
+    TryAsHelm,
     /// A creation that stores nothing. The API checks the object before it looks for one of that name.
     Validate,
     Delete,
+}
+
+/// Passes the requests of another program to this node's API endpoint, and returns each reply as it comes.
+pub(crate) struct Relay(Transport);
+
+impl Relay {
+    pub(crate) fn new(specs: &SpecReceiver, user: KeyFile) -> Self {
+        Self(Transport::new(KubernetesApiClient::local(specs, user).server))
+    }
+
+    pub(crate) async fn send(
+        &self,
+        request: &Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, ApiError> {
+        self.0.exchange(request).await.map_err(|error| ApiError::no_answer(chain(&*error)))
+    }
 }
 
 /// A client. It keeps its connection, and opens another when its certificate or the authorities change.
@@ -111,7 +134,7 @@ impl KubernetesApiClient {
     }
 
     /// Returns another client with the same connections, for calls at the same time.
-    pub(super) fn share(&mut self) -> Self {
+    pub(crate) fn share(&mut self) -> Self {
         Self { server: self.server.clone(), client: Some(self.kube()) }
     }
 
@@ -148,8 +171,27 @@ impl KubernetesApiClient {
 
     /// Lists only the metadata of a collection.
     pub(crate) async fn list_metadata(&mut self, path: &str) -> Result<List<AnyObject>, ApiError> {
+        self.get_as(path, "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1").await
+    }
+
+    /// Reads only the metadata of an object; `None` if it does not exist.
+    pub(crate) async fn find_metadata(&mut self, path: &str) -> Result<Option<Metadata>, ApiError> {
+        match self
+            .get_as(path, "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1")
+            .await
+        {
+            Ok(AnyObject { metadata }) => Ok(Some(metadata)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn get_as<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        form: &'static str,
+    ) -> Result<T, ApiError> {
         let mut request = request(path, None).map_err(ApiError::no_answer)?;
-        let form = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
         request.headers_mut().insert(header::ACCEPT, header::HeaderValue::from_static(form));
         request.extensions_mut().insert(PATIENCE);
         Ok(Box::pin(self.kube().request(request)).await?)
@@ -176,9 +218,9 @@ impl KubernetesApiClient {
     ) -> Result<(), ApiError> {
         let mut token = String::new();
         loop {
-            let page: List<Value> =
+            let page: List<UntypedObject> =
                 self.get(&with_query(path, &format!("limit={PAGE}&continue={token}"))).await?;
-            page.items.iter().filter_map(parse).for_each(&mut each);
+            page.items.iter().filter_map(|item| parse(&item.0)).for_each(&mut each);
             token = page.metadata.r#continue;
             if token.is_empty() {
                 return Ok(());
@@ -194,6 +236,15 @@ impl KubernetesApiClient {
         body: &Value,
     ) -> Result<(), ApiError> {
         self.call(path, Some((verb, &body.to_string())), PATIENCE).await.map(drop)
+    }
+
+    /// Deletes an object if it exists, and then those that it owns.
+    pub(crate) async fn delete(&mut self, path: &str) -> Result<(), ApiError> {
+        let options = serde_json::json!({"propagationPolicy": "Background"});
+        match self.change(WriteVerb::Delete, path, &options).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            deleted => deleted,
+        }
     }
 
     /// Asks for an eviction. A budget refuses with the status of a busy server, and must not hold up other pods.
@@ -237,6 +288,14 @@ fn request(path: &str, change: Option<(WriteVerb, &str)>) -> hyper::http::Result
         Some(WriteVerb::Apply) => {
             (Method::PATCH, "application/apply-patch+yaml", "?fieldManager=musterd&force=true")
         }
+        Some(WriteVerb::ApplyAsHelm) => {
+            (Method::PATCH, "application/apply-patch+yaml", "?fieldManager=helm&force=true")
+        }
+        Some(WriteVerb::TryAsHelm) => (
+            Method::PATCH,
+            "application/apply-patch+yaml",
+            "?fieldManager=helm&force=true&dryRun=All",
+        ),
         Some(WriteVerb::Validate) => {
             (Method::POST, "application/yaml", "?dryRun=All&fieldValidation=Strict")
         }

@@ -20,7 +20,9 @@ pub(crate) mod selector;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod untyped;
 pub mod watch;
+pub(crate) mod workloads;
 
-pub(crate) use client::parse;
+pub(crate) use client::{Relay, parse};
 pub use client::{ApiError, KubernetesApiClient, WriteVerb};

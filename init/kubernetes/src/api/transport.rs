@@ -60,8 +60,7 @@ type Reply = Response<Either<Full<Bytes>, Incoming>>;
 
 impl Server {
     pub(super) fn into_client(self) -> kube::Client {
-        let transport =
-            Arc::new(Transport { server: self, pool: Mutex::default(), watched: Mutex::default() });
+        let transport = Arc::new(Transport::new(self));
         kube::Client::new(service_fn(move |request| Arc::clone(&transport).send(request)), "")
     }
 
@@ -89,7 +88,7 @@ impl Server {
     }
 }
 
-struct Transport {
+pub(super) struct Transport {
     server: Server,
     /// With the spec whose keys it has.
     pool: Mutex<Option<(Arc<NodeSpec>, Pool)>>,
@@ -98,6 +97,10 @@ struct Transport {
 }
 
 impl Transport {
+    pub(super) fn new(server: Server) -> Self {
+        Self { server, pool: Mutex::default(), watched: Mutex::default() }
+    }
+
     async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Reply, BoxError> {
         let (mut head, body) = request.into_parts();
         let agent = HeaderValue::from_static(concat!("musterd/", env!("CARGO_PKG_VERSION")));
@@ -133,7 +136,7 @@ impl Transport {
         *last.insert(turn)
     }
 
-    async fn exchange(
+    pub(super) async fn exchange(
         &self,
         request: &Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {

@@ -19,7 +19,7 @@ pub struct ChartInputs {
 }
 
 /// Helm on this node.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Helm {
     pub host: KubernetesHost,
     pub specs: SpecReceiver,

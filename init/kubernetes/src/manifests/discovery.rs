@@ -9,11 +9,11 @@ use crate::api::{ApiError, KubernetesApiClient};
 
 /// The lists that one pass has read, by the path of their group and version.
 #[derive(Debug, Default)]
-pub(super) struct Discovery(BTreeMap<String, ApiResourceList>);
+pub(crate) struct Discovery(BTreeMap<String, ApiResourceList>);
 
 impl Discovery {
     /// Returns the path of an object; `None` if the API does not serve its kind in this version.
-    pub(super) async fn path(
+    pub(crate) async fn path(
         &mut self,
         client: &mut KubernetesApiClient,
         object: &ObjectName,

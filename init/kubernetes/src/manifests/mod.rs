@@ -14,7 +14,7 @@ use muster_types::kubernetes::{ObjectName, object_text};
 use serde_json::json;
 use tracing::{info, warn};
 
-use self::discovery::Discovery;
+pub(crate) use self::discovery::Discovery;
 pub use self::inventory::{DesiredObject, KEPT_KINDS};
 use self::inventory::{Inventory, Record};
 use self::store::StoredInventory;

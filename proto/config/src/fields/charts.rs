@@ -1,6 +1,7 @@
 //! Fields of the cluster's configuration for Helm charts, and for the presets among them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use muster_types::FeatureLevel;
 use serde_json::Value as Json;
@@ -9,10 +10,14 @@ use super::super::chart_values::{self as value, AddressRange};
 use super::super::field::{ChangeImpact, Field, FieldDefinition, Records};
 use super::super::kind::{self, Kind};
 use super::super::limits::{MAX_CHARTS, MAX_HOST_ITEMS};
+use super::super::os::kinds::NUMBER as COUNT;
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 
 const LEVEL: FeatureLevel = FeatureLevel(6);
+
+/// The level of the fields that guard a change.
+const GUARDS: FeatureLevel = FeatureLevel(7);
 
 const LABEL: &str = "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$";
 
@@ -23,6 +28,7 @@ static SECURITY: Kind<String> = Kind::word(value::SECURITY_LEVELS, value::securi
 static URL: Kind<String> = Kind::text(["URL", "URLs"], "^https?://", value::repository);
 static REFERENCE: Kind<String> = Kind::text(["chart", "charts"], "^[A-Za-z0-9]", value::chart);
 static NUMBER: Kind<String> = Kind::scalar(["version", "versions"], value::version);
+static TIME: Kind<Duration> = Kind::text(["time", "times"], "^[0-9]+[smhd]$", value::timeout);
 static RANGE: Kind<AddressRange> =
     Kind::text(["range", "ranges"], "^[0-9A-Fa-f:./ -]+$", str::parse);
 
@@ -46,6 +52,20 @@ pub(in super::super) static VALUES: Field<Option<Json>> =
     Field::object("values", value::check_values).doc("Values of the chart.");
 pub(in super::super) static UNINSTALL: Field<bool> =
     Field::with_default("uninstall", &kind::BOOLEAN, "false").doc("Uninstalls the release.");
+pub(in super::super) static ADOPT: Field<bool> =
+    Field::with_default("adopt", &kind::BOOLEAN, "false")
+        .level(GUARDS)
+        .doc("Muster may take over a release of this name that it has not installed.");
+pub(in super::super) static ROLLBACK: Field<Option<bool>> =
+    Field::optional("rollback", &kind::BOOLEAN, "true without claims and upgrade hooks")
+        .level(GUARDS)
+        .doc("Muster takes a failed upgrade back.");
+pub(in super::super) static TIMEOUT: Field<Duration> = Field::with_default("timeout", &TIME, "5m")
+    .level(GUARDS)
+    .doc("Time for which a workload may make no progress, and a hook may run.");
+pub(in super::super) static ATTEMPT: Field<u32> = Field::with_default("attempt", &COUNT, "1")
+    .level(GUARDS)
+    .doc("Another number makes Muster try a failed upgrade again.");
 pub(in super::super) static ENABLED: Field<bool> =
     Field::with_default("enabled", &kind::BOOLEAN, "true").doc("Muster installs this preset.");
 pub(in super::super) static ADDRESSES: Field<Vec<AddressRange>> =
@@ -53,7 +73,7 @@ pub(in super::super) static ADDRESSES: Field<Vec<AddressRange>> =
         .or_one()
         .doc("The addresses that MetalLB gives to Services: subnets, or `FIRST-LAST`.");
 
-static OF_CHART: [&FieldDefinition; 8] = [
+static OF_CHART: [&FieldDefinition; 12] = [
     NAMESPACE.entry(),
     POD_SECURITY.entry(),
     REPOSITORY.entry(),
@@ -62,9 +82,13 @@ static OF_CHART: [&FieldDefinition; 8] = [
     PLAIN_HTTP.entry(),
     VALUES.entry(),
     UNINSTALL.entry(),
+    ADOPT.entry(),
+    ROLLBACK.entry(),
+    TIMEOUT.entry(),
+    ATTEMPT.entry(),
 ];
 
-static OF_PRESET: [&FieldDefinition; 10] = [
+static OF_PRESET: [&FieldDefinition; 14] = [
     ENABLED.entry(),
     ADDRESSES.entry(),
     NAMESPACE.entry(),
@@ -75,6 +99,10 @@ static OF_PRESET: [&FieldDefinition; 10] = [
     PLAIN_HTTP.entry(),
     VALUES.entry(),
     UNINSTALL.entry(),
+    ADOPT.entry(),
+    ROLLBACK.entry(),
+    TIMEOUT.entry(),
+    ATTEMPT.entry(),
 ];
 
 table! {

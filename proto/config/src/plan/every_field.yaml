@@ -130,6 +130,10 @@ cluster:
       version: 1.0.«0|1»
       values: {password: hunter«1|2»}
       uninstall: «false|true»
+      adopt: «false|true»
+      rollback: «false|true»
+      timeout: «1|2»m
+      attempt: «1|2»
     db: {namespace: db, chart: 'oci://a.example/db', version: 1.0.0, plainHttp: «false|true»}
   addons:
     metallb:
@@ -142,4 +146,8 @@ cluster:
       version: 1.0.«0|1»
       values: {password: hunter«1|2»}
       uninstall: «false|true»
+      adopt: «false|true»
+      rollback: «false|true»
+      timeout: «1|2»m
+      attempt: «1|2»
     metrics-server: {chart: 'oci://a.example/metrics', version: 1.0.0, plainHttp: «false|true»}

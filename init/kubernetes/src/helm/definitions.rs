@@ -1,0 +1,177 @@
+//! The files of a chart's `crds/`. Helm applies them only at an installation, and Muster before each run.
+
+use std::time::Duration;
+
+use muster_kubernetes_objects::{Condition, Definition, DefinitionVersion, Metadata};
+use muster_types::kubernetes::HelmChart;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::diff::{self, FieldChange};
+use super::ledger::{DIGEST_LABEL, short_digest};
+use super::live::{Live, NAME_ANNOTATION, NAMESPACE_ANNOTATION, is_owner};
+use super::objects::{ChartObject, DEFINITION};
+use super::report::ChartProblem;
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
+
+/// Time in which the API must serve a new kind, as for Helm.
+const ESTABLISHED: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An object that differs from the cluster's.
+struct Change {
+    path: String,
+    body: String,
+    /// `None` for a new object.
+    before: Option<Value>,
+}
+
+/// Returns `None` for an object that is applied already, or that the templates of another release have.
+async fn change(live: &mut Live<'_>, object: &ChartObject) -> Result<Option<Change>, ChartProblem> {
+    let unknown =
+        || ChartProblem::Failed(format!("the API does not serve the kind of {}", object.name));
+    let path = live.path(&object.name).await?.ok_or_else(unknown)?;
+    let Some(metadata) = live.client.find_metadata(&path).await? else {
+        return Ok(Some(Change { path, body: object.text.clone(), before: None }));
+    };
+    if !follows(live.chart, &metadata, &short_digest(&object.text)) {
+        return Ok(None);
+    }
+    let before: Value = live.client.get(&path).await?;
+    let body = with_stored_versions(&object.json, &before)
+        .map_or_else(|| object.text.clone(), |json| json.to_string());
+    Ok(Some(Change { path, body, before: Some(before) }))
+}
+
+fn follows(chart: &HelmChart, present: &Metadata, digest: &str) -> bool {
+    let applied = present.annotation(DIGEST_LABEL);
+    let is_of_other = applied.is_empty()
+        && !present.annotation(NAME_ANNOTATION).is_empty()
+        && !is_owner(chart, present);
+    applied != digest && !is_of_other
+}
+
+/// Adds the versions that the new definition lacks and in which objects may be stored. The API refuses their removal,
+/// which would block every way back to an older chart. Returns `None` if there are none.
+fn with_stored_versions(new: &Value, present: &Value) -> Option<Value> {
+    let mut versions = Definition::deserialize(new).ok()?.spec.versions;
+    let Definition { spec, status, .. } = Definition::deserialize(present).ok()?;
+    let is_needed = |old: &DefinitionVersion| {
+        status.stored_versions.contains(&old.name)
+            && versions.iter().all(|new| new.name != old.name)
+    };
+    let needed: Vec<_> = spec.versions.into_iter().filter(is_needed).collect();
+    if needed.is_empty() || versions.is_empty() {
+        return None;
+    }
+    for mut version in needed {
+        version.other_fields.insert("storage".to_owned(), false.into());
+        versions.push(version);
+    }
+    let mut merged = new.clone();
+    merged["spec"]["versions"] = json!(versions);
+    Some(merged)
+}
+
+/// Returns `None` for an object that stays as it is.
+pub(super) async fn preview(
+    live: &mut Live<'_>,
+    object: &ChartObject,
+) -> Result<Option<Effect>, ChartProblem> {
+    let Some(Change { path, body, before }) = change(live, object).await? else { return Ok(None) };
+    let Some(before) = before else { return Ok(Some(Effect::Create)) };
+    let after = live
+        .client
+        .send(WriteVerb::TryAsHelm, &path, &body)
+        .await
+        .map_err(|error| named(object, error))?;
+    let mut fields = diff::fields(&before, &after);
+    let is_own = |path: &str| {
+        ["spec", "metadata.labels", "metadata.annotations"].iter().any(|own| path.starts_with(own))
+    };
+    fields.retain(|field| is_own(&field.path));
+    Ok((!fields.is_empty()).then_some(Effect::Change(fields)))
+}
+
+pub(super) enum Effect {
+    Create,
+    Change(Vec<FieldChange>),
+}
+
+/// Applies the objects, and waits until the API serves their kinds.
+pub(super) async fn apply(
+    live: &mut Live<'_>,
+    objects: &[ChartObject],
+) -> Result<(), ChartProblem> {
+    let mut applied = Vec::new();
+    for object in objects {
+        if let Some(Change { path, body, .. }) = change(live, object).await? {
+            let sent = live
+                .client
+                .send::<serde::de::IgnoredAny>(WriteVerb::ApplyAsHelm, &path, &body)
+                .await;
+            sent.map_err(|error| named(object, error))?;
+            applied.push((path, object));
+        }
+    }
+    for (path, object) in applied {
+        if object.name.kind == DEFINITION {
+            let late = |_| {
+                ChartProblem::Failed(format!(
+                    "the API does not serve the kind of the {}",
+                    object.name
+                ))
+            };
+            timeout(ESTABLISHED, until_established(&mut live.client, &path))
+                .await
+                .map_err(late)??;
+        }
+        // With Helm's marks, a later version of the chart may have the object among its templates.
+        let annotations = json!({
+            DIGEST_LABEL: short_digest(&object.text),
+            NAME_ANNOTATION: live.chart.name,
+            NAMESPACE_ANNOTATION: live.chart.namespace,
+        });
+        let marks = json!({"metadata": {"annotations": annotations, "labels": {"app.kubernetes.io/managed-by": "Helm"}}});
+        live.client.change(WriteVerb::Merge, &path, &marks).await?;
+    }
+    Ok(())
+}
+
+async fn until_established(client: &mut KubernetesApiClient, path: &str) -> Result<(), ApiError> {
+    loop {
+        let definition: Definition = client.get(path).await?;
+        if Condition::find(&definition.status.conditions, "Established")
+            .is_some_and(Condition::is_true)
+        {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn named(object: &ChartObject, error: ApiError) -> ChartProblem {
+    match ChartProblem::from(error) {
+        ChartProblem::Failed(why) => {
+            ChartProblem::Failed(format!("cannot apply the {}: {why}", object.name))
+        }
+        waits @ ChartProblem::Waits(_) => waits,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_stays_only_while_objects_may_be_stored_in_it() {
+        let version = |name: &str, is_stored: bool| json!({"name": name, "storage": is_stored, "schema": {"a": 1}});
+        let older = json!({"spec": {"versions": [version("v1", true)]}});
+        let versions = [version("v1", false), version("v2", true), version("v3", false)];
+        let present = |stored: &[&str]| json!({"spec": {"versions": versions}, "status": {"storedVersions": stored}});
+        let merged = with_stored_versions(&older, &present(&["v1", "v2"])).unwrap();
+        assert_eq!(merged["spec"]["versions"], json!([version("v1", true), version("v2", false)]));
+        assert_eq!(with_stored_versions(&older, &present(&["v1"])), None);
+    }
+}

@@ -1,0 +1,147 @@
+//! The data that a change of an object would lose, and the check of an operator's consent.
+
+use std::collections::BTreeSet;
+
+use muster_kubernetes_objects::{AnyObject, Metadata, TypedObject, Workload};
+
+use super::objects::{DEFINITION, name_of};
+use crate::api::{ApiError, KubernetesApiClient};
+use crate::manifests::KEPT_KINDS;
+
+/// Something with data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// Completes "removes …".
+    pub description: String,
+    pub uid: String,
+}
+
+/// Holds back what loses data without consent.
+pub(super) struct Guard {
+    client: KubernetesApiClient,
+    consent: BTreeSet<String>,
+    /// The descriptions of all that was held back.
+    pub(super) kept: BTreeSet<String>,
+}
+
+impl Guard {
+    pub(super) fn new(client: &mut KubernetesApiClient, consent: BTreeSet<String>) -> Self {
+        Self { client: client.share(), consent, kept: BTreeSet::new() }
+    }
+
+    /// Returns true if the object at this path may be deleted.
+    pub(super) async fn allows_deletion(&mut self, path: &str) -> Result<bool, ApiError> {
+        let Some(object) = self.client.find(path).await? else { return Ok(true) };
+        let losses = of_deletion(&mut self.client, &object).await?;
+        let refused = self.refused(losses);
+        let is_allowed = refused.is_empty();
+        self.kept.extend(refused);
+        Ok(is_allowed)
+    }
+
+    /// Returns what this `StatefulSet` would lose without consent.
+    pub(super) async fn refused_scaling(
+        &mut self,
+        set: &Workload,
+    ) -> Result<Vec<String>, ApiError> {
+        let losses = of_scaling(&mut self.client, set).await?;
+        Ok(self.refused(losses))
+    }
+
+    fn refused(&self, losses: Vec<Loss>) -> Vec<String> {
+        losses
+            .into_iter()
+            .filter(|loss| !self.consent.contains(&loss.uid))
+            .map(|loss| loss.description)
+            .collect()
+    }
+}
+
+/// Returns the object if it has data, or else the claims that Kubernetes deletes with it.
+pub(super) async fn of_deletion(
+    client: &mut KubernetesApiClient,
+    object: &TypedObject,
+) -> Result<Vec<Loss>, ApiError> {
+    let TypedObject { kind, metadata, .. } = object;
+    if KEPT_KINDS.contains(&kind.as_str()) {
+        let content = match kind.as_str() {
+            "Namespace" => "everything in it",
+            DEFINITION => "all objects of its kind",
+            _ => "its data",
+        };
+        return Ok(vec![Loss {
+            description: format!("the {}, with {content}", name_of(object)),
+            uid: metadata.uid.clone(),
+        }]);
+    }
+    let is_owned =
+        |claim: &Metadata| claim.owner_references.iter().any(|owner| owner.uid == metadata.uid);
+    claims(client, &metadata.namespace, is_owned).await
+}
+
+/// Returns the claims that Kubernetes deletes once a `StatefulSet` has this form.
+pub(super) async fn of_scaling(
+    client: &mut KubernetesApiClient,
+    set: &Workload,
+) -> Result<Vec<Loss>, ApiError> {
+    if set.spec.persistent_volume_claim_retention_policy.when_scaled != "Delete" {
+        return Ok(Vec::new());
+    }
+    claims(client, &set.metadata.namespace, |claim| is_scaled_away(set, &claim.name)).await
+}
+
+/// A set without `replicas` leaves their number to an autoscaler.
+fn is_scaled_away(set: &Workload, claim: &str) -> bool {
+    let first = set.spec.ordinals.start;
+    let ordinal = |template: &AnyObject| {
+        claim
+            .strip_prefix(&format!("{}-{}-", template.metadata.name, set.metadata.name))?
+            .parse::<i64>()
+            .ok()
+    };
+    let is_outside = |ordinal: i64| {
+        set.spec
+            .replicas
+            .is_some_and(|replicas| !(first..first.saturating_add(replicas)).contains(&ordinal))
+    };
+    set.spec.volume_claim_templates.iter().filter_map(ordinal).any(is_outside)
+}
+
+/// An empty namespace stands for all.
+async fn claims(
+    client: &mut KubernetesApiClient,
+    namespace: &str,
+    is_lost: impl Fn(&Metadata) -> bool,
+) -> Result<Vec<Loss>, ApiError> {
+    let scope =
+        if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    let all = client.list_metadata(&format!("/api/v1{scope}/persistentvolumeclaims")).await?.items;
+    let loss = |claim: Metadata| Loss {
+        description: format!("the PersistentVolumeClaim {}, with its data", claim.full_name()),
+        uid: claim.uid,
+    };
+    Ok(all.into_iter().map(|claim| claim.metadata).filter(is_lost).map(loss).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_claims_beyond_the_replicas_are_scaled_away() {
+        for (replicas, claim, expected) in [
+            (Some(2), "data-db-2", true),
+            (Some(2), "data-db-1", false),
+            (Some(0), "data-db-0", true),
+            (Some(0), "data-db-other-0", false),
+            (None, "data-db-2", false),
+        ] {
+            let spec = json!({"replicas": replicas, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+            let set =
+                crate::api::parse(&json!({"metadata": {"name": "db"}, "spec": spec})).unwrap();
+            assert_eq!(is_scaled_away(&set, claim), expected, "{claim}");
+        }
+    }
+}
