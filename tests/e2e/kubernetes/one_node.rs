@@ -58,6 +58,7 @@ fn a_node_is_secure_renews_its_certificates_and_survives_wrong_flags() {
         images::a_damaged_archive_changes_no_image(&cluster)?;
         images::an_image_is_pulled_from_a_registry(lab, &cluster, &kubectl)?;
         a_wrong_flag_is_shown_and_undone(&cluster, &kubectl)?;
+        proxy::an_endpoint_that_returns_during_a_restart_is_served(&cluster, &kubectl)?;
         proxy::the_mode_follows_the_version_and_the_flag(&cluster, &kubectl)?;
         names_are_answered_while_the_api_is_away(&cluster, &kubectl, &host)?;
         status::shows_the_units_without_the_api(&cluster)?;
