@@ -9,6 +9,7 @@ use muster_os::maintenance::PORT;
 use super::config::{ApplyOptions, Layer, apply_path, apply_to_members};
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::os::{Adopt, MachineAccessOptions, needs_adoption};
+use super::secret_sources::SecretsOption;
 use crate::client::{ApiClient, NodeArgument};
 use crate::output::Printer;
 
@@ -30,6 +31,8 @@ pub(crate) struct ApplyConfig {
     founder: bool,
     #[arg(from_global)]
     nodes: Vec<NodeArgument>,
+    #[command(flatten)]
+    secrets: SecretsOption,
     #[command(flatten)]
     options: ApplyOptions,
     #[command(flatten)]
@@ -62,7 +65,7 @@ impl ApplyConfig {
         api: impl FnOnce() -> Result<ApiClient, E>,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { file, config_patch, founder, nodes, options, access } = self;
+        let Self { file, config_patch, founder, nodes, secrets, options, access } = self;
         let api = || api().map_err(Into::into);
         let addresses = nodes.iter().filter_map(|node| match node {
             NodeArgument::Address(address) => Some(SocketAddr::new(*address, PORT)),
@@ -85,14 +88,15 @@ impl ApplyConfig {
                 .run(&mut api()?, out)
                 .await;
         }
+        let mut sources = secrets.sources();
         if nodes.is_empty() {
             if !config_patch.is_empty() {
                 return Err(ApplyConfigError::PatchWithoutNode.into());
             }
-            return apply_path(&mut api()?, &file, &options, out).await;
+            return apply_path(&mut api()?, &file, &mut sources, &options, out).await;
         }
-        let mut layers = vec![Layer::read(&file)?.not_empty()?];
-        layers.extend(Layer::of_arguments(&config_patch)?);
+        let mut layers = vec![Layer::read(&file, &mut sources)?.not_empty()?];
+        layers.extend(Layer::of_arguments(&config_patch, &mut sources)?);
         apply_to_members(&mut api()?, &layers, options, out).await
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use muster_config::{
     BLANK_VALUE, ClusterConfig, ConfigFilesError, MAX_BYTES, MAX_CONFIG_FILES, NODE_FILE,
-    SourceNode, merge_patch,
+    SourceNode, has_references, merge_patch, with_placeholders,
 };
 use muster_messages::operator::ConfigFile;
 use muster_types::text::short_lines;
@@ -14,8 +14,9 @@ use muster_types::{ConfigFiles, Role};
 use similar::TextDiff;
 
 use crate::cli::failure::{CommandError, ExitCode};
+use crate::cli::secret_sources::{ReferenceError, STDIN, SecretSources, identity, read_text};
 use crate::cli::upload_file::{UploadError, UploadFile};
-use crate::files::{self, FileError};
+use crate::files::FileError;
 use crate::output::print_notices;
 
 /// Name of a configuration that is not a directory, so that the same text is always the same version.
@@ -27,9 +28,6 @@ pub(super) const UPLOADS: &str = "uploads";
 /// In a directory, the file with fields of `node.yaml`, which only a new cluster takes.
 pub(super) const NODE_PATCH: &str = "node.yaml";
 
-/// Path that stands for the standard input.
-pub(super) const STDIN: &str = "-";
-
 const WITHOUT_SETTINGS: &str = "try: to remove all of its settings, write {} and add --yes";
 
 /// Error of reading the files.
@@ -39,6 +37,8 @@ pub(crate) enum ConfigInputError {
     File(#[from] FileError),
     #[error(transparent)]
     Upload(#[from] UploadError),
+    #[error(transparent)]
+    References(#[from] ReferenceError),
     #[error("{} and {} are the same upload; nothing was changed\ntry: remove one of them", .0.display(), .1.display())]
     UploadTwice(PathBuf, PathBuf),
     #[error("cannot read the directory {}", .0.display())]
@@ -73,6 +73,7 @@ impl CommandError for ConfigInputError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Invalid(_)
+            | Self::References(_)
             | Self::MachineDocument(_)
             | Self::RefusedAdditions(_)
             | Self::TooMuch { .. }
@@ -84,9 +85,12 @@ impl CommandError for ConfigInputError {
     }
 }
 
-/// Reads and checks the configuration at `path`; `-` is the standard input.
-pub(super) fn read_checked(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
-    read_changed(path, &ConfigFiles::new())
+/// Reads the configuration at `path`, resolves its references, and checks it; `-` is the standard input.
+pub(super) fn read_checked(
+    path: &Path,
+    sources: &mut SecretSources,
+) -> Result<ConfigFiles, ConfigInputError> {
+    read_completed(path, sources, &ConfigFiles::new(), |files| files)
 }
 
 /// Returns the manifests and charts that belong to the configuration at `path`.
@@ -134,25 +138,37 @@ fn is_node_patch(text: &str) -> bool {
         NODE_FILE.fields().any(|field| field.path() == node.place.path)
             || !node.pairs().is_empty() && node.pairs().iter().all(|(_, child)| is_known(child))
     }
-    ClusterConfig::parse(&[(NODE_PATCH.to_owned(), text.to_owned())].into()).is_err()
-        && SourceNode::read_all("", text).is_ok_and(|documents| documents.iter().all(is_known))
+    // Only a new cluster needs the secrets of this file.
+    let Ok(text) = with_placeholders(text) else { return false };
+    ClusterConfig::parse(&[(NODE_PATCH.to_owned(), text.clone())].into()).is_err()
+        && SourceNode::read_all("", &text).is_ok_and(|documents| documents.iter().all(is_known))
 }
 
-/// Like [`read_checked`], for a copy of stored files. Those that are unchanged may be empty or have blanks.
+/// Returns true for a file that SOPS has encrypted, unless it has settings. Those must not be left out in silence.
+fn is_encrypted_secrets(text: &str) -> bool {
+    SourceNode::read_all("", text).unwrap_or_default().first().is_some_and(|root| {
+        root.at("sops.mac").is_some()
+            && ["machine", "cluster", "patches"].iter().all(|section| root.at(section).is_none())
+    })
+}
+
+/// Like [`read_checked`], for a copy of stored files. Those that are unchanged may be empty or have blanks. The text is
+/// the cluster's, so no reference is resolved.
 pub(super) fn read_changed(
     path: &Path,
     stored: &ConfigFiles,
 ) -> Result<ConfigFiles, ConfigInputError> {
-    read_completed(path, stored, |files| files)
+    read_completed(path, &mut SecretSources::none(), stored, |files| files)
 }
 
 /// The same, for files that are valid only with what `complete` adds.
 pub(super) fn read_completed(
     path: &Path,
+    sources: &mut SecretSources,
     stored: &ConfigFiles,
     complete: impl FnOnce(ConfigFiles) -> ConfigFiles,
 ) -> Result<ConfigFiles, ConfigInputError> {
-    let own = read(path)?;
+    let own = read(path, sources)?;
     // An edit of an invalid text would lose its lines.
     let is_yaml = own.values().all(|text| SourceNode::read_all("", text).is_ok());
     let files = if is_yaml { complete(with_uploads(own.clone(), path)?) } else { own.clone() };
@@ -217,28 +233,43 @@ pub(super) fn reject_blanks<'a>(
     if lines.is_empty() { Ok(()) } else { Err(ConfigInputError::Blanks(lines)) }
 }
 
-/// Returns the YAML files of a directory, and its subdirectories, each by name. Names every other file in a notice,
-/// except hidden ones of editors and version control.
-pub(super) fn list(directory: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), ConfigInputError> {
-    let failed = |error| ConfigInputError::Directory(directory.to_owned(), error);
-    let entries = directory.read_dir().map_err(failed)?.map(|entry| Ok(entry?.path()));
-    let (mut files, mut directories, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
-    for entry in entries.collect::<io::Result<BTreeSet<_>>>().map_err(failed)? {
-        let is_yaml = entry.extension().is_some_and(|end| end == "yaml" || end == "yml");
-        let is_hidden =
-            entry.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        match (is_hidden, is_yaml) {
-            (true, false) => {}
-            (true, true) => skipped.push(skipping(&entry, "it is hidden")),
-            _ if entry.is_dir() => directories.push(entry),
-            (false, true) => files.push(entry),
-            (false, false) => {
-                skipped.push(skipping(&entry, "its name does not end in .yaml or .yml"));
+/// The entries of a directory, each kind by name, without the hidden ones of editors and version control.
+#[derive(Default)]
+struct Listing {
+    yaml_files: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
+    /// Each with the reason.
+    skipped: Vec<(PathBuf, &'static str)>,
+}
+
+impl Listing {
+    fn of(directory: &Path) -> Result<Self, ConfigInputError> {
+        let failed = |error| ConfigInputError::Directory(directory.to_owned(), error);
+        let entries = directory.read_dir().map_err(failed)?.map(|entry| Ok(entry?.path()));
+        let mut listing = Self::default();
+        for entry in entries.collect::<io::Result<BTreeSet<_>>>().map_err(failed)? {
+            let is_yaml = entry.extension().is_some_and(|end| end == "yaml" || end == "yml");
+            let is_hidden =
+                entry.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+            match (is_hidden, is_yaml) {
+                (true, false) => {}
+                (true, true) => listing.skipped.push((entry, "it is hidden")),
+                _ if entry.is_dir() => listing.directories.push(entry),
+                (false, true) => listing.yaml_files.push(entry),
+                (false, false) => {
+                    listing.skipped.push((entry, "its name does not end in .yaml or .yml"));
+                }
             }
         }
+        Ok(listing)
     }
-    print_notices(skipped);
-    Ok((files, directories))
+}
+
+/// Returns the YAML files of a directory, and its subdirectories. Names every other file in a notice.
+pub(super) fn list(directory: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), ConfigInputError> {
+    let Listing { yaml_files, directories, skipped } = Listing::of(directory)?;
+    print_notices(skipped.iter().map(|(path, why)| skipping(path, why)));
+    Ok((yaml_files, directories))
 }
 
 /// Returns the notice for a file that is not read.
@@ -265,37 +296,67 @@ pub(super) fn check_amount(
     Ok(())
 }
 
-fn read(path: &Path) -> Result<ConfigFiles, ConfigInputError> {
-    if path == Path::new(STDIN) || !path.is_dir() {
-        return Ok([(SINGLE_FILE.to_owned(), read_text(path)?)].into());
-    }
-    let (paths, directories) = list(path)?;
-    check_amount(path, &paths, (MAX_CONFIG_FILES, MAX_BYTES))?;
-    let (uploads, others): (Vec<_>, Vec<_>) =
-        directories.iter().partition(|below| below.ends_with(UPLOADS));
-    print_notices(
-        others.iter().map(|below| skipping(below, "of the subdirectories only `uploads` is read")),
-    );
-    let is_empty = paths.is_empty() && uploads.is_empty();
-    let mut files = ConfigFiles::new();
-    for entry in paths {
-        let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let text = read_text(&entry)?;
-        if name != NODE_PATCH || !is_node_patch(&text) {
-            files.insert(name, text);
+/// Returns the texts with the values of their references.
+fn read(path: &Path, sources: &mut SecretSources) -> Result<ConfigFiles, ConfigInputError> {
+    let is_directory = path != Path::new(STDIN) && path.is_dir();
+    let texts = if is_directory {
+        read_directory(path, sources)?
+    } else {
+        [(path.to_owned(), read_text(path)?)].into()
+    };
+    let (mut files, mut errors) = (ConfigFiles::new(), Vec::new());
+    for (file, text) in texts {
+        let own_name = file.file_name().unwrap_or_default().to_string_lossy();
+        let name = if is_directory { own_name.as_ref() } else { SINGLE_FILE };
+        if name == NODE_PATCH && is_node_patch(&text) {
+            continue;
+        }
+        match sources.resolve(&text, Some(&file)) {
+            Ok(text) => drop(files.insert(name.to_owned(), text)),
+            Err(error) => errors.push((file.display().to_string(), error)),
         }
     }
-    if is_empty { Err(ConfigInputError::NoFiles(path.to_owned())) } else { Ok(files) }
+    if errors.is_empty() { Ok(files) } else { Err(ReferenceError(ConfigFilesError(errors)).into()) }
 }
 
-/// Reads one file; `-` is the standard input.
-pub(super) fn read_text(path: &Path) -> Result<String, FileError> {
-    let text = if path == Path::new(STDIN) {
-        files::read_stdin(MAX_BYTES)
-    } else {
-        files::read(path, MAX_BYTES)
+/// Returns the YAML files of a directory as they were written, without those that have its secrets.
+fn read_directory(
+    path: &Path,
+    sources: &mut SecretSources,
+) -> Result<BTreeMap<PathBuf, String>, ConfigInputError> {
+    let Listing { yaml_files, directories, mut skipped } = Listing::of(path)?;
+    check_amount(path, &yaml_files, (MAX_CONFIG_FILES, MAX_BYTES))?;
+    let mut texts = BTreeMap::new();
+    for file in yaml_files {
+        let text = read_text(&file)?;
+        sources.remember(&file, text.clone());
+        texts.insert(file, text);
+    }
+    let secret_files = sources.files_of(&texts);
+    let has_secrets = |entry: &Path| {
+        let entry = identity(entry);
+        secret_files.iter().any(|file| file.starts_with(&entry))
     };
-    text.map(|text| text.to_string())
+    // A file that refers to itself must not vanish.
+    texts.retain(|file, text| {
+        has_references(text) || !(has_secrets(file) || is_encrypted_secrets(text))
+    });
+
+    let (uploads, others): (Vec<_>, Vec<_>) =
+        directories.into_iter().partition(|below| below.ends_with(UPLOADS));
+    skipped.extend(
+        others.into_iter().map(|below| (below, "of the subdirectories only `uploads` is read")),
+    );
+    let is_of_sops = |entry: &Path| {
+        let name = entry.file_name().unwrap_or_default().to_string_lossy();
+        name.contains(".sops.") || name.contains(".enc.")
+    };
+    skipped.retain(|(entry, _)| !has_secrets(entry) && !is_of_sops(entry));
+    print_notices(skipped.iter().map(|(entry, why)| skipping(entry, why)));
+    if texts.is_empty() && uploads.is_empty() {
+        return Err(ConfigInputError::NoFiles(path.to_owned()));
+    }
+    Ok(texts)
 }
 
 pub(super) fn from_messages(files: Vec<ConfigFile>) -> ConfigFiles {
@@ -346,16 +407,16 @@ mod tests {
         for text in empty.map(str::to_owned).into_iter().chain([patch("", "[]"), patch("a", "")]) {
             std::fs::write(&file, &text).unwrap();
             for path in [file.as_path(), root] {
-                let error = read_checked(path).unwrap_err();
+                let error = read_checked(path, &mut SecretSources::none()).unwrap_err();
                 let is_named =
                     matches!(error, ConfigInputError::Empty(_) | ConfigInputError::Blanks(_));
                 assert!(is_named && error.to_string().contains("b.yaml"), "{text:?}: {error}");
             }
-            read_changed(root, &read(root).unwrap()).unwrap();
+            read_changed(root, &read(root, &mut SecretSources::none()).unwrap()).unwrap();
         }
         for text in ["{}".to_owned(), patch("a", "null")] {
             std::fs::write(&file, text).unwrap();
-            read_checked(root).unwrap();
+            read_checked(root, &mut SecretSources::none()).unwrap();
         }
     }
 }

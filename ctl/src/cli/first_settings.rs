@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use super::config_files::{self, ConfigInputError, NODE_PATCH, UPLOADS};
 use super::failure::{CommandError, ExitCode};
 use super::parse;
+use super::secret_sources::{ReferenceError, SecretsOption, read_text};
 use crate::files::{self, FileError};
 
 /// Name of the file with the presets, unless another file has their section.
@@ -27,6 +28,8 @@ pub(crate) struct FirstSettingsOptions {
     /// Presets to install: metrics-server, local-path, metallb=FIRST-LAST
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = addon)]
     addons: Vec<(&'static str, Value)>,
+    #[command(flatten)]
+    secrets: SecretsOption,
 }
 
 fn addon(text: &str) -> Result<(&'static str, Value), String> {
@@ -99,15 +102,22 @@ impl FirstSettingsOptions {
             if !directory.is_dir() {
                 return Err(FirstSettingsError::NoDirectory(directory.clone()));
             }
-            settings.files =
-                config_files::read_completed(directory, &ConfigFiles::new(), |files| {
-                    self.with_addons(files)
-                })?;
+            let mut sources = self.secrets.sources();
+            settings.files = config_files::read_completed(
+                directory,
+                &mut sources,
+                &ConfigFiles::new(),
+                |files| self.with_addons(files),
+            )?;
             settings.uploads = Some(directory.join(UPLOADS)).filter(|path| path.is_dir());
             let patch = directory.join(NODE_PATCH);
             if patch.exists() {
-                let text = config_files::read_text(&patch).map_err(ConfigInputError::from)?;
-                config_files::check_new(&patch.display().to_string(), &text)?;
+                let name = patch.display().to_string();
+                let text = read_text(&patch).map_err(ConfigInputError::from)?;
+                let text = sources.resolve(&text, Some(&patch)).map_err(|error| {
+                    ConfigInputError::from(ReferenceError::in_file(&name, error))
+                })?;
+                config_files::check_new(&name, &text)?;
                 settings.node_patch = Some(text);
             }
         } else {
@@ -167,8 +177,10 @@ mod tests {
         ] {
             let directory = tempfile::tempdir().unwrap();
             std::fs::write(directory.path().join(name), text).unwrap();
-            let options =
-                FirstSettingsOptions { from: Some(directory.path().into()), addons: Vec::new() };
+            let options = FirstSettingsOptions {
+                from: Some(directory.path().into()),
+                ..FirstSettingsOptions::default()
+            };
             let result = options.read(true);
             assert!(
                 matches!(result, Err(FirstSettingsError::Input(ConfigInputError::Blanks(_)))),
@@ -188,10 +200,12 @@ mod tests {
         let options = FirstSettingsOptions {
             from: Some(directory.path().into()),
             addons: vec![addon("metallb=10.0.0.0/28").unwrap()],
+            secrets: SecretsOption::default(),
         };
         let copy = directory.path().join("copy");
         options.read(true).unwrap().write(&copy).unwrap();
-        let config = ClusterConfig::parse(&config_files::read_checked(&copy).unwrap()).unwrap();
+        let files = config_files::read_changed(&copy, &ConfigFiles::new()).unwrap();
+        let config = ClusterConfig::parse(&files).unwrap();
         assert!(
             config.charts()[0].source.as_ref().unwrap().to_string().contains("0.17.0")
                 && config.manifests().len() == 1

@@ -11,6 +11,7 @@ mod connections;
 mod contexts;
 mod local_clusters;
 mod outputs;
+mod references;
 mod releases;
 mod support;
 mod upstream;

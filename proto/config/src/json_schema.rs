@@ -6,6 +6,7 @@
 use serde_json::{Map as Object, Value, json};
 
 use super::field::{Content, FieldDefinition, Presence};
+use super::fields::charts::VALUES;
 use super::kind::{AnyKind, Form};
 use super::lists::DIRECTIVE;
 use super::schema::ConfigSchema;
@@ -89,6 +90,10 @@ fn property(shape: &Shape, place: Place) -> Object<String, Value> {
 fn value(entry: &FieldDefinition) -> Object<String, Value> {
     match entry.content() {
         Content::One(kind) => scalar(kind),
+        // An editor takes a reference such as `!file-yaml values.yaml` for a text.
+        Content::Object(_) if std::ptr::eq(entry, VALUES.entry()) => {
+            object(json!({ "type": ["object", "string"] }))
+        }
         Content::Object(_) => object(json!({ "type": "object" })),
         Content::Many { of, max, is_set, or_one, if_empty } => {
             let mut list = object(json!({ "type": "array", "items": scalar(of), "maxItems": max }));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::SecretText;
 use super::leaf::Leaf;
-use super::limits::{MAX_FOUNDERS, MAX_RELEASE_KEYS, MAX_SNAPSHOTS};
+use super::limits::{MAX_FLAG_VALUE, MAX_FOUNDERS, MAX_RELEASE_KEYS, MAX_SNAPSHOTS};
 use super::pattern::Pattern;
 use super::registries;
 use super::telemetry_values::{self, LogEndpoint, LogLineFormat, MetricsAddress};
@@ -316,8 +316,11 @@ pub(super) static LOG_FORMAT: Kind<LogLineFormat> =
 pub(super) static LOG_TAG: Kind<String> =
     Kind::text(["name", "names"], "^[A-Za-z0-9._/@:-]{1,128}$", telemetry_values::tag_name);
 
-pub(super) static LOG_TAG_VALUE: Kind<String> =
-    Kind::scalar(["value", "values"], |text| value::flag_value(&value::file_content(text)?));
+pub(super) static LOG_TAG_VALUE: Kind<String> = Kind::scalar(["value", "values"], |text| {
+    // The value may be a token, so the message does not repeat it.
+    value::flag_value(&value::file_content(text)?)
+        .map_err(|_| format!("must be one line of at most {MAX_FLAG_VALUE} bytes"))
+});
 
 /// `musterd` reads it. A key may be given where a certificate belongs, so neither is repeated.
 pub(super) static PEM: Kind<SecretText> = Kind {

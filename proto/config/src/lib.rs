@@ -56,6 +56,7 @@ mod plan;
 mod presets;
 mod problem;
 mod redact;
+mod references;
 mod registries;
 mod registry_config;
 mod registry_values;
@@ -121,6 +122,9 @@ pub use plan::{NodeChanges, SettingChange, plan};
 pub use presets::{METALLB, PRESETS, Preset};
 pub use problem::{ConfigError, ConfigProblem};
 pub use redact::{redact, redact_changes};
+pub use references::{
+    ValueSource, has_references, referenced_files, resolve_references, with_placeholders,
+};
 pub use registries::{ANY_REGISTRY, RegistryMirrors};
 pub use registry_config::{RegistryAuth, RegistryConfig, RegistryConfigs};
 pub use registry_values::{DOCKER_HUB, DOCKER_HUB_HOST};

@@ -145,7 +145,7 @@ fn hide_values(node: &mut YamlNode, shown: Option<&str>) {
 }
 
 /// Returns true for a kernel parameter that is a key, such as `net.ipv4.tcp_fastopen_key`.
-fn is_secret(parameter: &str) -> bool {
+pub(super) fn is_secret(parameter: &str) -> bool {
     parameter.ends_with("_key")
 }
 

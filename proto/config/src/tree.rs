@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use muster_types::text::sanitize_within;
-use saphyr_parser::{Event, Parser, ScalarStyle, Span};
+use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
 use zeroize::Zeroizing;
 
 use super::events;
@@ -30,7 +30,11 @@ const MAX_EXPANSION: usize = 8 * MAX_BYTES;
 const NODE_BYTES: usize = 64;
 
 /// Key whose mappings supply the keys that its own mapping lacks (<https://yaml.org/type/merge.html>).
-const MERGE_KEY: &str = "<<";
+pub(super) const MERGE_KEY: &str = "<<";
+
+/// The tags that `references` replaces before a text is read.
+pub(super) const REFERENCE_TAGS: [&str; 5] =
+    ["!env", "!env-yaml", "!file", "!file-yaml", "!secret"];
 
 /// A value and the line it starts at.
 #[derive(Clone, Default)]
@@ -289,6 +293,12 @@ pub(super) fn child_path(above: &str, name: &str) -> String {
     if above.is_empty() { name.to_owned() } else { format!("{above}.{name}") }
 }
 
+/// Returns the name of a tag that makes a scalar a reference.
+pub(super) fn reference_tag(tag: &Tag) -> Option<&'static str> {
+    let name = tag.to_string();
+    REFERENCE_TAGS.into_iter().find(|known| *known == name)
+}
+
 /// Reads one YAML document. Returns `None`, with the reason in `problems`, if reading stops early.
 pub(super) fn load(text: &str, problems: &mut Problems) -> Option<YamlNode> {
     let mut documents = load_all(text, problems)?.into_iter();
@@ -329,7 +339,7 @@ pub(super) fn load_all(text: &str, problems: &mut Problems) -> Option<Vec<YamlNo
 }
 
 /// Refuses a text with too many values before any is kept. The error has the line.
-fn count_values(text: &str) -> Result<(), (usize, String)> {
+pub(super) fn count_values(text: &str) -> Result<(), (usize, String)> {
     let mut count = 0;
     for event in events::stream(text) {
         let (event, span) = event.map_err(|error| {
@@ -400,7 +410,15 @@ impl Builder {
             }
             Event::Alias(anchor) => self.expand(anchor, line, problems),
             Event::Scalar(text, style, anchor, tag) => {
-                self.reject_tag(line, tag.is_some(), problems);
+                if let Some(name) = tag.as_deref().and_then(reference_tag) {
+                    let message = format!(
+                        "is a reference ({name}), which is resolved only in the local files that you name to \
+                         `musterctl config apply` and its like: write the value here"
+                    );
+                    problems.add(line, &self.path(), message);
+                } else {
+                    self.reject_tag(line, tag.is_some(), problems);
+                }
                 let quoted = style != ScalarStyle::Plain;
                 let null = !quoted && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 if null

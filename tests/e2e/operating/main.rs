@@ -16,6 +16,7 @@ mod muster_os;
 mod names;
 mod ports;
 mod python_client;
+mod references;
 mod release_push;
 mod releases;
 mod removals;

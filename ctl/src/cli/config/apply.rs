@@ -14,6 +14,7 @@ use super::upload::send_all;
 use crate::cli::candidates;
 use crate::cli::config_files as files;
 use crate::cli::failure::CommandFailure;
+use crate::cli::secret_sources::{SecretSources, SecretsOption};
 use crate::client::ApiClient;
 use crate::output::{Printer, Render};
 
@@ -23,11 +24,14 @@ use crate::output::{Printer, Render};
     musterctl config apply -f cluster.yaml --dry-run   what would change, on which nodes\n  \
     musterctl config apply -f cluster.yaml --yes       also if that removes settings or objects\n  \
     musterctl config apply -f cluster.yaml --try 5m    returns to the version before unless confirmed\n  \
-    musterctl config apply -f settings                 the files of a directory count as one document")]
+    musterctl config apply -f settings                 the files of a directory count as one document\n  \
+    musterctl config apply -f settings --secrets-file secrets.yaml   has the values of `!secret KEY`")]
 pub(crate) struct Apply {
     /// File, directory, or - for standard input. Replaces the whole configuration
     #[arg(short, long, value_name = "PATH")]
     file: PathBuf,
+    #[command(flatten)]
+    secrets: SecretsOption,
     #[command(flatten)]
     options: ApplyOptions,
 }
@@ -61,7 +65,7 @@ impl Apply {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        apply_path(api, &self.file, &self.options, out).await
+        apply_path(api, &self.file, &mut self.secrets.sources(), &self.options, out).await
     }
 }
 
@@ -69,10 +73,11 @@ impl Apply {
 pub(crate) async fn apply_path(
     api: &mut ApiClient,
     path: &Path,
+    sources: &mut SecretSources,
     options: &ApplyOptions,
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
-    let files = files::read_checked(path)?;
+    let files = files::read_checked(path, sources)?;
     if files.is_empty() {
         return Err(files::ConfigInputError::NoFiles(path.to_owned()).into());
     }

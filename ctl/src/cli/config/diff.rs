@@ -13,6 +13,7 @@ use super::review::with_kept_file;
 use crate::cli::candidates;
 use crate::cli::config_files as files;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::cli::secret_sources::SecretsOption;
 use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, Render};
 
@@ -35,6 +36,8 @@ pub(crate) struct Diff {
     /// Compare with a file, a directory, or - for standard input
     #[arg(short, long, value_name = "PATH")]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    secrets: SecretsOption,
     /// Show comments and values that may be secrets too; only for admins, and audited
     #[arg(long)]
     show_secrets: bool,
@@ -72,7 +75,7 @@ impl Diff {
     ) -> Result<(), CommandFailure> {
         let secrets = Secrets::of_option(self.show_secrets);
         let (from, to, mut after, own) = if let Some(path) = &self.file {
-            let own = files::read_checked(path)?;
+            let own = files::read_checked(path, &mut self.secrets.sources())?;
             let shown = if self.show_secrets { own.clone() } else { redact(&own) };
             let current = files::from_messages(fetch(api, WHAT, 0, secrets).await?.files);
             let after = with_kept_file(shown, &own, &current);

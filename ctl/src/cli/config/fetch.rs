@@ -1,8 +1,8 @@
 //! Fetches a version of the configuration, and the nodes that it is for.
 
-use muster_config::{ClusterConfig, ListRule, SnapshotStore};
+use muster_config::{ClusterConfig, ListRule, SnapshotStore, has_references};
 use muster_messages::hello::NodeRole;
-use muster_messages::operator::{ConfigRevision, GetConfigRequest, Member};
+use muster_messages::operator::{ConfigFile, ConfigRevision, GetConfigRequest, Member};
 use muster_types::{ConfigFiles, NodeName, Role};
 
 use crate::client::{ApiClient, CallError};
@@ -66,7 +66,19 @@ async fn get(
     message: GetConfigRequest,
 ) -> Result<ConfigRevision, CallError> {
     let reply = api.get_config(what, message).await?;
-    reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))
+    let revision = reply.revision.ok_or_else(|| api.invalid_reply("it has no configuration"))?;
+    if revision.files.iter().any(could_read_local_secrets) {
+        return Err(
+            api.invalid_reply("its configuration refers to a file or a variable of this machine")
+        );
+    }
+    Ok(revision)
+}
+
+/// No honest node stores a reference. One in its reply would be resolved if the user saved the text and applied it.
+fn could_read_local_secrets(ConfigFile { name, text }: &ConfigFile) -> bool {
+    // `config get` may print the name as a comment, and a shell drops NUL bytes.
+    has_references(text) || has_references(&format!("# {name}\n{text}").replace('\0', ""))
 }
 
 /// Returns the name and the role of every member.
@@ -87,4 +99,20 @@ pub(crate) async fn snapshot_store(
     let current = fetch(api, "read the credentials for S3", 0, Secrets::Shown).await?;
     let files = current.files.into_iter().map(|file| (file.name, file.text)).collect();
     Ok(ClusterConfig::parse(&files).ok().and_then(|config| config.snapshot_store()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_that_would_read_a_local_file_once_it_is_saved_is_noticed() {
+        let is_noticed = |name: &str, text: &str| {
+            could_read_local_secrets(&ConfigFile { name: name.to_owned(), text: text.to_owned() })
+        };
+        assert!(is_noticed("a.yaml", "a: !file b"));
+        assert!(is_noticed("a.yaml", "a: b\n\0c: !env D"));
+        assert!(is_noticed("a\nb: !file c", "{}"));
+        assert!(!is_noticed("a.yaml", "a: '!file b' # !env C"));
+    }
 }

@@ -13,6 +13,7 @@ use super::review::review_and_apply;
 use super::upload::send_all;
 use crate::cli::config_files as files;
 use crate::cli::failure::{CommandFailure, ExitCode};
+use crate::cli::secret_sources::SecretSources;
 use crate::client::{ApiClient, CALL_TIMEOUT};
 use crate::context::FIRST_SETTINGS;
 use crate::files::FileError;
@@ -37,7 +38,7 @@ pub(crate) async fn give_first_settings(api: &mut ApiClient) -> Result<(), Comma
     let directory = directory(api);
     let timeout = api.timeout();
     let poller = Poller::new(RETRY_DELAY, PATIENCE);
-    let files = files::read_checked(&directory)?;
+    let files = files::read_checked(&directory, &mut SecretSources::none())?;
     api.set_timeout(timeout.max(CALL_TIMEOUT));
     let result = loop {
         let result = Box::pin(apply(api, &directory, &files)).await;

@@ -26,6 +26,7 @@ use super::talos::merge::{merge, remove_directives, yaml};
 use super::talos::settings::{self, Fields, nest};
 use crate::cli::config_files::reject_blanks;
 use crate::cli::failure::CommandFailure;
+use crate::cli::secret_sources::{SecretSources, SecretsOption};
 use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, print_notice, print_notices};
 use muster_types::text::short_lines;
@@ -47,6 +48,8 @@ pub(crate) struct PatchMachine {
     /// File with a patch, or - for standard input; it comes first
     #[arg(short = 'f', long, alias = "file", value_name = "PATH")]
     patch_file: Option<PathBuf>,
+    #[command(flatten)]
+    secrets: SecretsOption,
     #[command(flatten)]
     options: ApplyOptions,
 }
@@ -74,8 +77,13 @@ impl PatchMachine {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let file = self.patch_file.map(|path| Layer::read(&path)?.not_empty()).transpose()?;
-        let layers: Vec<_> = file.into_iter().chain(Layer::of_arguments(&self.patch)?).collect();
+        let mut sources = self.secrets.sources();
+        let file = self
+            .patch_file
+            .map(|path| Layer::read(&path, &mut sources)?.not_empty())
+            .transpose()?;
+        let layers: Vec<_> =
+            file.into_iter().chain(Layer::of_arguments(&self.patch, &mut sources)?).collect();
         reject_blanks(layers.iter().flat_map(Layer::documents))?;
         let layers: Vec<_> = layers.iter().collect();
         let targets = if api.has_target_node() { targets(api).await? } else { Vec::new() };
@@ -103,7 +111,7 @@ pub(super) fn with_document(
     path: &Path,
 ) -> Result<ConfigFiles, CommandFailure> {
     let mut change = DraftVersion::of(before);
-    let layer = Layer::read(path)?.not_empty()?;
+    let layer = Layer::read(path, &mut SecretSources::none())?.not_empty()?;
     reject_blanks(layer.documents())?;
     change.patch_node(target, &target.settings(before), stored(&json!({})), &[&layer])?;
     change.reject_losses()?;

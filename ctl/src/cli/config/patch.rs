@@ -9,8 +9,9 @@ use muster_types::ConfigFiles;
 use super::fetch::{Secrets, StoredFiles, fetch};
 use super::options::ApplyOptions;
 use super::review::review_and_apply;
-use crate::cli::config_files::{self as files, ConfigInputError, read_text};
+use crate::cli::config_files::{self as files, ConfigInputError};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
+use crate::cli::secret_sources::{ReferenceError, SecretsOption, read_text};
 use crate::client::ApiClient;
 use crate::output::Printer;
 
@@ -29,6 +30,8 @@ pub(crate) struct Patch {
     /// File with them, or - for standard input
     #[arg(short, long, value_name = "PATH")]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    secrets: SecretsOption,
     #[command(flatten)]
     options: ApplyOptions,
 }
@@ -50,13 +53,16 @@ impl Patch {
         api: &mut ApiClient,
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let Self { values, file, options } = self;
-        let read = |text: String| match text.strip_prefix('@') {
-            Some(file) => read_text(Path::new(file)),
-            None => Ok(text),
-        };
-        let mut patches = values.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
-        patches.extend(file.as_deref().map(read_text).transpose()?);
+        let Self { values, file, secrets, options } = self;
+        let (mut sources, mut patches) = (secrets.sources(), Vec::new());
+        let arguments =
+            values.iter().map(|text| (text.as_str(), text.strip_prefix('@').map(Path::new)));
+        for (argument, file) in arguments.chain(file.as_deref().map(|file| ("", Some(file)))) {
+            let text = file.map_or_else(|| Ok(argument.to_owned()), read_text)?;
+            let name = file.map_or_else(|| "patch".to_owned(), |file| file.display().to_string());
+            let resolved = sources.resolve(&text, file);
+            patches.push(resolved.map_err(|error| ReferenceError::in_file(&name, error))?);
+        }
         let documents = patches.iter().flat_map(|text| SourceNode::read_all("patch", text));
         files::reject_blanks(&documents.flatten().collect::<Vec<_>>())?;
         let (files, options) = patched(api, &patches, options).await?;

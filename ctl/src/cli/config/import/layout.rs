@@ -14,6 +14,7 @@ use crate::cli::config::talos::documents::role_of;
 use crate::cli::config::talos::layer::{Layer, LayerError, apply_layers};
 use crate::cli::config_files::{ConfigInputError, check_amount, list, reject_blanks, skipping};
 use crate::cli::failure::CommandFailure;
+use crate::cli::secret_sources::SecretSources;
 use crate::output::print_notices;
 
 /// Most levels of subdirectories. A link may lead back to a parent.
@@ -79,7 +80,7 @@ pub(super) fn read(arguments: &[PathBuf]) -> Result<Vec<File>, CommandFailure> {
             check_amount(path, &found, (MAX_FILES, MAX_WEIGHT))?;
         }
         for path in found {
-            let layer = Layer::read(&path)?;
+            let layer = Layer::read(&path, &mut SecretSources::none())?;
             add_weight(&mut weight, &layer).map_err(LayerError::Invalid)?;
             if let Some(why) =
                 layer.documents().iter().find_map(|one| foreign::explain(&layer.name, one))

@@ -21,6 +21,7 @@ use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::first_settings::FirstSettings;
 use crate::cli::init::{InitOptions, InitView};
 use crate::cli::parse;
+use crate::cli::secret_sources::SecretSources;
 use crate::clock;
 use crate::context::ContextStore;
 use crate::output::{Printer, Render, table};
@@ -72,9 +73,12 @@ impl Import {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let patches = Patches {
-            all: Layer::of_arguments(&self.config_patch)?,
-            control_plane: Layer::of_arguments(&self.config_patch_control_plane)?,
-            worker: Layer::of_arguments(&self.config_patch_worker)?,
+            all: Layer::of_arguments(&self.config_patch, &mut SecretSources::none())?,
+            control_plane: Layer::of_arguments(
+                &self.config_patch_control_plane,
+                &mut SecretSources::none(),
+            )?,
+            worker: Layer::of_arguments(&self.config_patch_worker, &mut SecretSources::none())?,
         };
         let layers = [&patches.all, &patches.control_plane, &patches.worker].into_iter().flatten();
         crate::cli::config_files::reject_blanks(layers.flat_map(Layer::documents))?;

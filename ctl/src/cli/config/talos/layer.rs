@@ -8,6 +8,7 @@ use super::documents::{as_patches, kind_of, name_of};
 use super::finding::{Finding, NOT_CONVERTED};
 use super::merge::{apply_operation, is_deletion, merge, remove_directives};
 use crate::cli::failure::{CommandError, ExitCode};
+use crate::cli::secret_sources::{ReferenceError, SecretSources};
 use crate::files::{self, FileError};
 
 /// Largest file, in bytes. A document of Talos may have manifests that exceed a configuration of Muster.
@@ -36,6 +37,8 @@ pub(crate) struct Layer {
 pub(crate) enum LayerError {
     #[error(transparent)]
     File(#[from] FileError),
+    #[error(transparent)]
+    References(#[from] ReferenceError),
     #[error("cannot use the documents; nothing was changed\n{0}")]
     Invalid(String),
 }
@@ -44,7 +47,7 @@ impl CommandError for LayerError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::File(error) => error.exit_code(),
-            Self::Invalid(_) => ExitCode::Config,
+            Self::Invalid(_) | Self::References(_) => ExitCode::Config,
         }
     }
 }
@@ -76,20 +79,36 @@ impl Layer {
     }
 
     /// Reads a file; `-` is the standard input.
-    pub(crate) fn read(path: &Path) -> Result<Self, LayerError> {
+    pub(crate) fn read(path: &Path, sources: &mut SecretSources) -> Result<Self, LayerError> {
         let is_stdin = path == Path::new("-");
         let text =
             if is_stdin { files::read_stdin(MAX_FILE) } else { files::read(path, MAX_FILE) }?;
-        Self::parse(&path.display().to_string(), &text)
+        Self::resolve(&path.display().to_string(), &text, Some(path), sources)
+    }
+
+    fn resolve(
+        name: &str,
+        text: &str,
+        file: Option<&Path>,
+        sources: &mut SecretSources,
+    ) -> Result<Self, LayerError> {
+        let text =
+            sources.resolve(text, file).map_err(|error| ReferenceError::in_file(name, error))?;
+        Self::parse(name, &text)
     }
 
     /// Reads the values of `--patch`. As in talosctl, each is `@FILE`, a file's name, or the patch itself.
-    pub(crate) fn of_arguments(arguments: &[String]) -> Result<Vec<Self>, LayerError> {
+    pub(crate) fn of_arguments(
+        arguments: &[String],
+        sources: &mut SecretSources,
+    ) -> Result<Vec<Self>, LayerError> {
         let layer = |(at, text): (usize, &String)| {
             let is_name = !text.is_empty() && !text.contains([' ', '\n', '{', '[', ':']);
             match text.strip_prefix('@').or(is_name.then_some(text.as_str())) {
-                Some(path) => Self::read(Path::new(path))?.not_empty(),
-                None => Self::parse(&format!("patch {}", at + 1), text)?.not_empty(),
+                Some(path) => Self::read(Path::new(path), sources)?.not_empty(),
+                None => {
+                    Self::resolve(&format!("patch {}", at + 1), text, None, sources)?.not_empty()
+                }
             }
         };
         arguments.iter().enumerate().map(layer).collect()
