@@ -29,7 +29,10 @@ pub(super) fn unfinished(inputs: &HealthInputs) -> RuleOutcome {
     let current = inputs.state.config_version().0;
     let is_outdated = configs.iter().any(|config| describes_earlier_version(config, current));
     let unseen = is_outdated.then(|| format!("the leader has not begun with version {current}"));
-    found(configs.iter().flat_map(|config| &config.charts).filter_map(finding)).unless(unseen)
+    let charts = || configs.iter().flat_map(|config| &config.charts);
+    let unchecked = charts().find(|chart| chart.state() == State::Unspecified);
+    let unchecked = unchecked.map(|chart| sanitize(&format!("{} {}", chart.setting, chart.detail)));
+    found(charts().filter_map(finding)).unless(unseen.or(unchecked))
 }
 
 /// Returns true if the condition has a finding for the setting with this path.

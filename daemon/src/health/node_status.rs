@@ -117,9 +117,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
     let other_address = kubernetes.paths.as_ref().and_then(|paths| paths.other_address);
     let parts = kubernetes.config_parts(config.version);
     let outdated = outdated_units(&config, &kubernetes);
-    let versions = kubernetes.versions.iter();
-    let unit_versions =
-        versions.filter_map(|(unit, found)| Some((unit.to_string(), (*found)?.into()))).collect();
+    let unit_versions = unit_versions(&kubernetes);
     let commit = group.as_ref().and_then(RaftGroup::disk_latency);
     wire::NodeStatusReply {
         disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
@@ -162,6 +160,11 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         log_destinations: telemetry.log_destination_messages(),
         metrics_listener: telemetry.metrics_listener,
     }
+}
+
+fn unit_versions<T: FromIterator<(String, String)>>(kubernetes: &KubernetesStatus) -> T {
+    let versions = kubernetes.versions.iter();
+    versions.filter_map(|(unit, found)| Some((unit.to_string(), (*found)?.into()))).collect()
 }
 
 /// Returns the units that run with other settings than the configuration has.

@@ -171,8 +171,13 @@ impl Progress {
         {
             return Self { chart, report, ..*same };
         }
-        report.state = if is_first { ChartState::Unknown } else { ChartState::Progressing };
-        "is being installed".clone_into(&mut report.detail);
+        let (state, detail) = if is_first {
+            (ChartState::Unknown, "is being checked")
+        } else {
+            (ChartState::Progressing, "is being installed")
+        };
+        report.state = state;
+        detail.clone_into(&mut report.detail);
         Self {
             chart,
             report,

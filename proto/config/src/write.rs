@@ -1,5 +1,7 @@
 //! Writes trees as YAML, in block style. Only trees as the reader returns them, before the check.
 
+use std::fmt::Write as _;
+
 use super::tree::{Pair, Value, YamlNode};
 
 /// Spaces of each level.
@@ -58,7 +60,7 @@ fn inline(node: &YamlNode, indent: usize) -> String {
 /// Returns a text of several lines as a literal block scalar (`|`). `None` if it must be quoted.
 fn literal(text: &str, indent: usize) -> Option<String> {
     let body = text.strip_suffix('\n').unwrap_or(text);
-    let is_plain = |c: char| c == '\n' || c == '\t' || !c.is_control() && c != '\u{feff}';
+    let is_plain = |c: char| c == '\n' || c == '\t' || !needs_escape(c);
     let starts_well = body.starts_with(|c: char| !c.is_whitespace());
     if !body.contains('\n') || !starts_well || body.ends_with('\n') || !text.chars().all(is_plain) {
         return None;
@@ -80,7 +82,20 @@ fn key(key: &str) -> String {
     if starts_well && key.bytes().all(is_plain) && !is_word { key.to_owned() } else { quote(key) }
 }
 
-/// Quotes a text. Every JSON string is one of YAML.
-fn quote(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+/// Quotes a text, on one line. Every JSON string is one of YAML, once these characters are escaped too.
+pub(super) fn quote(text: &str) -> String {
+    let mut quoted = String::new();
+    for c in serde_json::Value::from(text).to_string().chars() {
+        if needs_escape(c) {
+            write!(quoted, "\\u{:04x}", u32::from(c)).expect("a String takes any text");
+        } else {
+            quoted.push(c);
+        }
+    }
+    quoted
+}
+
+/// Returns true for a character that a YAML parser may refuse, or take for the end of a line.
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }

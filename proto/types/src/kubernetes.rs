@@ -352,7 +352,7 @@ pub struct HelmChart {
     /// Whether a failed upgrade is taken back; `None` leaves that to the chart's objects.
     pub rolls_back: Option<bool>,
     /// Time for which a workload may make no progress.
-    pub timeout: std::time::Duration,
+    pub timeout: Duration,
     /// Another number repeats a change that has failed.
     pub attempt: u32,
 }

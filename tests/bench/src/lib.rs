@@ -12,6 +12,7 @@ pub mod peers;
 pub mod usage;
 
 mod births;
+mod charts;
 mod dashboard;
 mod directory;
 mod dns_zone;
@@ -122,6 +123,11 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "images",
         about: "unpacking an image with and without syncs, and verifying it",
         run: images::run,
+    },
+    BenchSection {
+        name: "charts",
+        about: "the dry run of charts, next to Helm's",
+        run: charts::run,
     },
     BenchSection {
         name: "operators",

@@ -116,19 +116,36 @@ fn an_expired_trial_keeps_its_claim(app: &App) -> Result<()> {
 }
 
 fn the_claims_of_a_stateful_set_go_only_with_consent(app: &App) -> Result<()> {
-    // Kubernetes deletes such claims by default since 1.27.
-    let has_owners = super::machine::minor()? >= 27;
     app.add(&json!({"values": {"members": 2}}), &[])?.success()?;
-    let owners = "get pvc -o jsonpath={..ownerReferences[*].name}";
-    app.kubectl.until(owners, if has_owners { "sets sets" } else { "" })?;
-    let smaller = app.set(&json!({"members": 1}), &["--dry-run", "-o", "json"])?.json()?;
-    let removals = smaller["removals"].to_string();
-    ensure!(removals.contains("data-sets-1") && !removals.contains("data-sets-0"), "{smaller}");
+    // Before 1.27, Kubernetes deletes no such claim by default.
+    if super::machine::minor()? < 27 {
+        return app.set(&json!({"members": 1}), &[])?.success().map(drop);
+    }
+    app.kubectl.until("get pvc -o jsonpath={..ownerReferences[*].name}", "sets sets")?;
+    // Without `replicas`, the set returns to one pod.
+    for (members, lost) in
+        [(json!(1), [false, true]), (json!("auto"), [false, true]), (Value::Null, [true, true])]
+    {
+        let preview =
+            app.set(&json!({"members": members}), &["--dry-run", "-o", "json"])?.json()?;
+        let removals = preview["removals"].to_string();
+        ensure!(
+            ["data-sets-0", "data-sets-1"].map(|claim| removals.contains(claim)) == lost,
+            "{preview}"
+        );
+    }
     app.set(&json!({"members": 1}), &[])?.failure(2)?;
-    let without = app.set(&json!({"members": null}), &["--dry-run", "-o", "json"])?.json()?;
-    ensure!(without["removals"].to_string().contains("data-sets-0") == has_owners, "{without}");
+    let replicas = "get statefulset sets -o jsonpath={.spec.replicas}";
+    app.set(&json!({"members": 3}), &["--try", "10s"])?.success()?;
+    app.kubectl.until(replicas, "3")?;
+    let row = eventually("the end of the trial", || {
+        let row = app.until_state("stalled")?;
+        ensure!(row["detail"].to_string().contains("data-sets-2"), "{row}");
+        Ok(row)
+    })?;
+    ensure!(app.kubectl.run(replicas)?.success()? == "3", "{row}");
     app.set(&json!({"members": 1}), &["--yes"])?.success()?;
-    app.kubectl.until("get statefulset sets -o jsonpath={.spec.replicas}", "1")
+    app.kubectl.until(replicas, "1")
 }
 
 fn definition(kind: &str, fields: &Value) -> String {

@@ -32,6 +32,7 @@ fn a_user_of_the_namespace_gains_nothing_and_a_release_is_taken_over_on_request(
             &[
                 ("forged", a_forged_record_has_no_effect),
                 ("by-hand", a_release_of_a_person_is_taken_over_on_request),
+                ("unwanted", a_release_of_a_person_is_uninstalled_without_its_hooks),
                 ("gone", an_uninstalled_release_returns),
             ],
         )
@@ -112,6 +113,15 @@ fn a_release_of_a_person_is_taken_over_on_request(app: &App) -> Result<()> {
     is_unharmed(app)
 }
 
+fn a_release_of_a_person_is_uninstalled_without_its_hooks(app: &App) -> Result<()> {
+    app.helm("install unwanted app-1.0.0.tgz --create-namespace --set claim=true")?;
+    forge(app, 1, 1)?;
+    app.add(&json!({"uninstall": true}), &["--yes", "--wait"])?.failure(1)?;
+    app.add(&json!({"uninstall": true, "adopt": true}), &["--yes", "--wait"])?.success()?;
+    ensure!(!app.has("secret unwanted")? && !app.has("pvc unwanted")? && app.history().is_err());
+    is_unharmed(app)
+}
+
 fn an_uninstalled_release_returns(app: &App) -> Result<()> {
     app.add(&json!({}), &["--wait"])?.success()?;
     app.set(&json!({"extra": true}), &["--wait"])?.success()?;
@@ -119,6 +129,12 @@ fn an_uninstalled_release_returns(app: &App) -> Result<()> {
     // Any change of the entry makes Muster look at once.
     app.change(&json!({"attempt": 2}), &["--wait"])?.success()?;
     ensure!(app.until_state("deployed")?["revision"] == 2 && app.history()? == ["deployed"]);
+    app.kubectl.run("label secrets -l owner=helm status=uninstalled --overwrite")?.success()?;
+    app.change(&json!({"attempt": 4}), &["--wait"])?.success()?;
+    ensure!(
+        app.until_state("deployed")?["revision"] == 2,
+        "a label has made Muster install the release again"
+    );
     app.helm("uninstall gone")?;
     app.change(&json!({"attempt": 3}), &["--wait"])?.success()?;
     ensure!(app.has("configmap gone-extra")? && app.until_state("deployed")?["revision"] == 1);

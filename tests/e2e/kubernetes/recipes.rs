@@ -79,7 +79,8 @@ fn the_guides_recipes_let_node_agents_run() {
 
         // Without a remedy the same chart gets no pod. Pod Security needs 1.23.
         if minor()? >= 23 {
-            let plain = "cluster: {helmCharts: {plain: {namespace: plain, chart: agent, timeout: 10s}}}";
+            let plain =
+                "cluster: {helmCharts: {plain: {namespace: plain, chart: agent, timeout: 10s}}}";
             let error = cluster.ctl(&["config", "patch", "--wait", "-p", plain])?.failure(1)?;
             ensure!(error.contains("violates PodSecurity"), "{error}");
             let pods = kubectl.run("get pods -n plain -o name")?.success()?;

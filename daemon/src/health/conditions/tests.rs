@@ -534,9 +534,10 @@ fn an_unfinished_chart_fails_its_condition_and_is_reported_once() {
         let nodes = vec![with_chart(&state, "node-1", chart)];
         let inputs = HealthInputs { nodes, ..inputs(&state) };
         let check = one(&inputs, "charts");
-        assert_eq!((check.passed, check.unknown), (!fails, false), "{chart:?}");
+        let is_unknown = chart == ChartState::Unspecified;
+        assert_eq!((check.passed, check.unknown), (!fails && !is_unknown, is_unknown), "{chart:?}");
         for part in ["cluster.addons.local-path", "no such image"] {
-            assert_eq!(check.detail.contains(part), fails, "{check:?}");
+            assert_eq!(check.detail.contains(part), fails || is_unknown, "{check:?}");
         }
         assert_eq!(one(&inputs, "config-applied").warning, warns, "{chart:?}");
     }

@@ -52,7 +52,7 @@ impl Operations {
         let new_manifests = new.manifests();
         let compared_state = Arc::clone(&state);
         let files = apply.files.clone();
-        let compared = (old.clone(), Arc::clone(&new));
+        let compared = (Arc::clone(&old), Arc::clone(&new));
         let mut reply =
             spawn_blocking(move || compare(&compared_state, &compared.0, &compared.1, &files))
                 .await??;

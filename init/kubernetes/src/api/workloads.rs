@@ -232,17 +232,18 @@ fn judge(
     silent: &BTreeSet<String>,
     wait: Wait,
 ) -> Option<Delay> {
-    let Some(subject) = shortage(kind, workload) else {
-        let fresh = pods.iter().find(|pod| {
-            kind != JOB && pod.metadata.deletion_timestamp.is_none() && !is_steady(pod, wait.now)
-        })?;
+    let is_away = |pod: &&Pod| {
+        silent.contains(&pod.spec.node_name) || pod.metadata.deletion_timestamp.is_some()
+    };
+    let Some(subject) =
+        shortage(kind, workload).filter(|_| !covers_living_nodes(workload, pods, silent))
+    else {
+        let fresh =
+            pods.iter().find(|pod| kind != JOB && !is_away(pod) && !is_steady(pod, wait.now))?;
         return Some(Delay {
             subject: format!("the pod {} has only just started", fresh.metadata.full_name()),
             ..Delay::default()
         });
-    };
-    let is_away = |pod: &&Pod| {
-        silent.contains(&pod.spec.node_name) || pod.metadata.deletion_timestamp.is_some()
     };
     let seen_for = |pod: &Pod| age(&pod.metadata.creation_timestamp, wait.now).min(wait.waited);
     // Each new pod is progress, so a rollout over many nodes may take any time.
@@ -287,6 +288,21 @@ fn judge(
     })
 }
 
+/// Returns true for a `DaemonSet` that lacks only the pods of silent nodes. Many tolerate every taint.
+fn covers_living_nodes(set: &Workload, pods: &[Pod], silent: &BTreeSet<String>) -> bool {
+    let template = set.metadata.annotation("deprecated.daemonset.template.generation");
+    let is_done = |pod: &Pod| {
+        pod.has_condition("Ready")
+            && pod.metadata.deletion_timestamp.is_none()
+            && pod.metadata.label("pod-template-generation") == template
+    };
+    !template.is_empty()
+        && set.status.observed_generation >= set.metadata.generation
+        && i64::try_from(pods.len()).is_ok_and(|count| count >= set.status.desired_number_scheduled)
+        && pods.iter().any(is_done)
+        && pods.iter().all(|pod| is_done(pod) || silent.contains(&pod.spec.node_name))
+}
+
 /// A time that lies further ahead is that of a node whose clock is wrong.
 fn is_steady(pod: &Pod, now: UnixMillis) -> bool {
     let ready = Condition::find(&pod.status.conditions, "Ready").filter(|ready| ready.is_true());
@@ -322,10 +338,9 @@ fn reason_of(pod: &Pod) -> (String, String) {
             }
         }
     };
-    let unready = containers(pod).filter(|container| !container.ready);
-    unready
-        .filter_map(of_container)
-        .next()
+    containers(pod)
+        .filter(|container| !container.ready)
+        .find_map(of_container)
         .unwrap_or_else(|| ("is not ready".to_owned(), String::new()))
 }
 
@@ -411,6 +426,34 @@ mod tests {
             .unwrap();
             assert_eq!(delay.is_stuck, expected, "{reason} {node} {pod_age} {waited}");
             assert_eq!(delay.subject.contains(reason), node != "silent", "{delay:?}");
+        }
+    }
+
+    #[test]
+    fn a_daemon_set_is_ready_without_the_pods_of_dead_nodes() {
+        let pod = |node: &str, template: &str, ready: &str| {
+            let condition =
+                json!({"type": "Ready", "status": ready, "lastTransitionTime": ago(60)});
+            let metadata = json!({"labels": {"pod-template-generation": template}});
+            parse(&json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"conditions": [condition]}})).unwrap()
+        };
+        for (desired, template, is_ready) in [(2, "2", true), (1, "2", true), (2, "1", false)] {
+            let status = json!({"desiredNumberScheduled": desired, "numberReady": 1, "updatedNumberScheduled": 1});
+            let mut set = workload(&json!({}), &status);
+            set.metadata
+                .annotations
+                .insert("deprecated.daemonset.template.generation".into(), "2".into());
+            let pods = [pod("a", template, "True"), pod("silent", "2", "False")];
+            let wait = Wait {
+                now: UnixMillis::from_millis(10_000_000),
+                waited: Duration::ZERO,
+                timeout: Duration::ZERO,
+            };
+            assert_eq!(
+                judge("DaemonSet", &set, &pods, &["silent".to_owned()].into(), wait).is_none(),
+                is_ready,
+                "{desired} {template}"
+            );
         }
     }
 

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use muster_types::UnixMillis;
 use muster_types::kubernetes::{HelmChart, ObjectName};
+use muster_types::text::short_list;
 use serde_json::json;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::guard::Guard;
 use super::inputs::{ChartInputs, Helm};
-use super::ledger::{self, DIGEST_LABEL, FAILED, Failure, Ledger, Notes, RUN_LABEL};
+use super::ledger::{self, DEPLOYED, DIGEST_LABEL, FAILED, Failure, Ledger, Notes, RUN_LABEL};
 use super::live::is_kept_by_chart;
 use super::process::Workspace;
 use super::record::{self, Record, Release};
 use super::release::ReleaseView;
-use super::report::{ChartProblem, ChartReport, ChartState};
+use super::report::{ChartProblem, ChartReport, ChartState, blocking};
 use super::step::{Step, Wish, next_step};
 use super::{definitions, objects, reason};
 use crate::api::pod_security::ENFORCE_LABEL;
@@ -90,7 +91,10 @@ impl Attempt<'_> {
             Step::Rest => return Ok(Some(at_rest(&self.release.ledger, &self.wish))),
             Step::Hold => return Ok(Some(held(&self.release.ledger, &self.wish, None))),
             Step::Yield => {
-                return Ok(Some((ChartState::Progressing, self.release.running_elsewhere())));
+                return Ok(Some((
+                    ChartState::Progressing,
+                    "waits for another run of Helm, for at most 30 minutes".to_owned(),
+                )));
             }
             Step::Refuse => return Err(ChartProblem::Failed(self.release.refusal())),
             Step::Await(number) => return self.await_workloads(number).await,
@@ -99,6 +103,7 @@ impl Attempt<'_> {
             Step::Forget => self.forget().await?,
             Step::Mirror(number) => self.mirror(number).await?,
             Step::Discard(number) => self.discard(number).await?,
+            Step::Revive(number) => self.revive(number).await?,
             Step::Rebase(number) => self.rebase(number).await?,
             Step::Forgive => self.note(|notes| notes.failure = None).await?,
             Step::Upgrade => Box::pin(self.upgrade()).await?,
@@ -123,7 +128,7 @@ impl Attempt<'_> {
     async fn remember(&mut self, names: &[ObjectName]) -> Result<(), ApiError> {
         let found = self.release.live.leaving(names, &[]).await?;
         self.note(|notes| {
-            notes.leftovers.extend(found.iter().map(|(_, object)| objects::name_of(object)))
+            notes.leftovers.extend(found.iter().map(|(_, object)| objects::name_of(object)));
         })
         .await
     }
@@ -147,22 +152,37 @@ impl Attempt<'_> {
     async fn recheck(&mut self) -> Result<(), ChartProblem> {
         let last = self.release.ledger.own.last().map_or(0, |last| last.number);
         let names = objects::names(&self.release.own_objects(last).await?);
-        let existing = self.release.live.leaving(&names, &[]).await?;
-        let is_whole = existing.len() == names.len()
-            && !existing.iter().all(|(_, object)| is_kept_by_chart(object));
-        if is_whole && self.release.ledger.public.is_empty() {
-            self.mirror(last).await
-        } else {
-            self.forget().await
+        let mut is_running = false;
+        for name in &names {
+            let Some((_, object)) = self.release.live.find(name).await? else {
+                return self.forget().await;
+            };
+            is_running |= !is_kept_by_chart(&object);
         }
+        if !is_running {
+            return self.forget().await;
+        }
+        for later in self.release.ledger.public.iter().filter(|public| public.number > last) {
+            self.release.store.delete_public(later.number).await?;
+        }
+        self.mirror(last).await
     }
 
     async fn forget(&mut self) -> Result<(), ChartProblem> {
+        let names = self.release.present_names().await?;
+        self.remember(&names).await?;
         self.note(|notes| {
             *notes = Notes { leftovers: notes.leftovers.clone(), ..Notes::default() }
         })
         .await?;
         Ok(self.release.store.delete_revisions(&self.release.ledger).await?)
+    }
+
+    async fn revive(&mut self, number: u32) -> Result<(), ChartProblem> {
+        self.note(|notes| notes.is_dirty = true).await?;
+        let record = self.release.store.own_record(number).await?;
+        let record = blocking(move || record.with_status(DEPLOYED)).await?;
+        Ok(self.release.store.write_record(&record).await?)
     }
 
     async fn discard(&mut self, number: u32) -> Result<(), ChartProblem> {
@@ -191,7 +211,7 @@ impl Attempt<'_> {
             let workspace = self.release.workspace(vec![stand_in], None).await?;
             workspace.fetch().await?;
             definitions::apply(&mut self.release.live, &workspace.definitions().await?).await?;
-            workspace.render().await
+            Ok(workspace.render().await?)
         };
         let json = match Box::pin(rendered).await {
             Ok(json) => json,
@@ -215,7 +235,7 @@ impl Attempt<'_> {
         let mut record = Record::deployed(&self.release.chart.name, number, json)
             .map_err(ChartProblem::Failed)?;
         record.labels.extend(self.labels());
-        self.note(|notes| *notes = Notes { good: Some(number), ..Notes::default() }).await?;
+        self.note(|notes| *notes = Notes::default()).await?;
         self.release.store.write_record(&record).await?;
         info!(chart = self.release.chart.setting, "verified the record of a chart");
         Ok(None)
@@ -232,6 +252,11 @@ impl Attempt<'_> {
             .collect();
         if self.release.ledger.is_foreign() {
             self.note(|notes| *notes = Notes::default()).await?;
+        }
+        // A return to the good revision would also undo this one, which may be another version.
+        let ledger = &self.release.ledger;
+        if ledger.good().map(|good| &good.digest) != ledger.ahead().map(|theirs| &theirs.digest) {
+            self.note(|notes| notes.good = None).await?;
         }
         let names = self.release.present_names().await?;
         self.remember(&names).await?;
@@ -301,7 +326,6 @@ impl Attempt<'_> {
             digest: self.wish.digest.clone().unwrap_or_default(),
             attempt: self.wish.attempt,
             reason,
-            has_state: self.release.ledger.own.last().is_some_and(|last| last.summary.has_state),
             returned_to: None,
         };
         self.note(|notes| notes.failure = Some(failure)).await
@@ -311,8 +335,10 @@ impl Attempt<'_> {
         // If this rollback fails too, the next one compares with its revision.
         let last = self.release.ledger.own.last().map_or(number, |last| last.number);
         self.remember_own(last).await?;
-        let workspace = self.workspace(BTreeSet::new()).await?;
-        if let Err(problem) = workspace.roll_back(number).await {
+        let record = self.release.store.own_record(number).await?;
+        let secrets = blocking(move || Ok(record.release()?.secrets())).await?;
+        let mut workspace = self.workspace(BTreeSet::new()).await?;
+        if let Err(problem) = workspace.roll_back(number, secrets).await {
             let reason =
                 self.release.ledger.notes.failure.as_ref().map_or("", |failure| &failure.reason);
             return Err(ChartProblem::Failed(format!(
@@ -337,10 +363,12 @@ impl Attempt<'_> {
 
     /// Deletes the leftovers that the last revision lacks.
     async fn prune(&mut self) -> Result<(), ChartProblem> {
-        let staying = match self.release.ledger.own.last() {
-            Some(last) => objects::names(&self.release.own_objects(last.number).await?),
-            None => Vec::new(),
-        };
+        let mut staying = Vec::new();
+        if let Some(last) = self.release.ledger.own.last() {
+            // Here a manifest that cannot be read must not count as empty.
+            let record = self.release.store.own_record(last.number).await?;
+            staying = objects::names(&blocking(move || record.release()?.objects()).await?);
+        }
         let ReleaseView { ledger, live, chart, .. } = &mut self.release;
         let mut guard = Guard::new(&mut live.client, ledger.consent.clone());
         let names: Vec<_> = ledger.notes.leftovers.iter().cloned().collect();
@@ -362,7 +390,7 @@ impl Attempt<'_> {
         let names = self.release.present_names().await?;
         self.remember(&names).await?;
         let mut kept = BTreeSet::new();
-        if !self.release.ledger.own.is_empty() {
+        if !self.release.ledger.own.is_empty() && !self.release.ledger.is_foreign() {
             let workspace = self.workspace(self.release.ledger.consent.clone()).await?;
             workspace.uninstall().await?;
             kept = workspace.kept().await;
@@ -385,6 +413,8 @@ impl Attempt<'_> {
         let wait = Wait { now: self.now, waited, timeout: chart.timeout };
         let Some(delay) = workloads::check(&mut live.client, &chart.namespace, names, wait).await?
         else {
+            let templates = self.release.own_objects(number).await?;
+            definitions::hand_over(&mut self.release.live, &templates).await?;
             let done = |notes: &mut Notes| {
                 notes.good = Some(number);
                 notes.failure.take_if(|failure| failure.returned_to.is_none());
@@ -409,8 +439,7 @@ fn at_rest(ledger: &Ledger, wish: &Wish) -> Outcome {
 
 fn kept(notes: &Notes) -> Option<String> {
     let all: Vec<_> = notes.kept.iter().cloned().collect();
-    (!all.is_empty())
-        .then(|| format!("Muster has not removed {}", muster_types::text::short_list(&all)))
+    (!all.is_empty()).then(|| format!("Muster has not removed {}", short_list(&all)))
 }
 
 /// `unready`: the reason why the workloads are not ready now.

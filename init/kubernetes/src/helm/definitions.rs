@@ -139,6 +139,26 @@ pub(super) async fn apply(
     Ok(())
 }
 
+/// Removes Muster's mark from the definitions that have moved into these templates. Helm changes them from now on.
+pub(super) async fn hand_over(
+    live: &mut Live<'_>,
+    templates: &[ChartObject],
+) -> Result<(), ApiError> {
+    for object in templates.iter().filter(|object| object.name.kind == DEFINITION) {
+        let Some(path) = live.path(&object.name).await? else { continue };
+        if live
+            .client
+            .find_metadata(&path)
+            .await?
+            .is_some_and(|present| !present.annotation(DIGEST_LABEL).is_empty())
+        {
+            let unmarked = json!({"metadata": {"annotations": {DIGEST_LABEL: null}}});
+            live.client.change(WriteVerb::Merge, &path, &unmarked).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn until_established(client: &mut KubernetesApiClient, path: &str) -> Result<(), ApiError> {
     loop {
         let definition: Definition = client.get(path).await?;

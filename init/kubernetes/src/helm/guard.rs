@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use hyper::StatusCode;
 use muster_kubernetes_objects::{AnyObject, Metadata, TypedObject, Workload};
 
 use super::objects::{DEFINITION, name_of};
-use crate::api::{ApiError, KubernetesApiClient};
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 use crate::manifests::KEPT_KINDS;
 
 /// Something with data.
@@ -39,12 +40,13 @@ impl Guard {
         Ok(is_allowed)
     }
 
-    /// Returns what this `StatefulSet` would lose without consent.
+    /// Returns what the `StatefulSet` at this path would lose without consent.
     pub(super) async fn refused_scaling(
         &mut self,
-        set: &Workload,
+        path: &str,
+        set: &str,
     ) -> Result<Vec<String>, ApiError> {
-        let losses = of_scaling(&mut self.client, set).await?;
+        let losses = of_scaling(&mut self.client, path, set).await?;
         Ok(self.refused(losses))
     }
 
@@ -74,23 +76,43 @@ pub(super) async fn of_deletion(
             uid: metadata.uid.clone(),
         }]);
     }
+    // An operator's object often owns a `StatefulSet`, and that the claims.
+    let sets = client
+        .list_metadata(&format!("/apis/apps/v1{}/statefulsets", scope(&metadata.namespace)))
+        .await?
+        .items;
+    let sets = sets
+        .iter()
+        .map(|set| &set.metadata)
+        .filter(|set| set.owner_references.iter().any(|owner| owner.uid == metadata.uid));
+    let owners: BTreeSet<_> = sets.chain([metadata]).map(|owner| &owner.uid).collect();
     let is_owned =
-        |claim: &Metadata| claim.owner_references.iter().any(|owner| owner.uid == metadata.uid);
+        |claim: &Metadata| claim.owner_references.iter().any(|owner| owners.contains(&owner.uid));
     claims(client, &metadata.namespace, is_owned).await
 }
 
-/// Returns the claims that Kubernetes deletes once a `StatefulSet` has this form.
+/// Returns the claims that Kubernetes deletes once this `StatefulSet` is applied. A dry run gives the whole set: a field
+/// that the text lacks may stay as it is, or return to its default.
 pub(super) async fn of_scaling(
     client: &mut KubernetesApiClient,
-    set: &Workload,
+    path: &str,
+    set: &str,
 ) -> Result<Vec<Loss>, ApiError> {
+    let set: Workload = match client.send(WriteVerb::TryAsHelm, path, set).await {
+        // Then the change itself fails too, or has yet to create the namespace.
+        Err(ApiError::Refused { status, .. })
+            if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS =>
+        {
+            return Ok(Vec::new());
+        }
+        set => set?,
+    };
     if set.spec.persistent_volume_claim_retention_policy.when_scaled != "Delete" {
         return Ok(Vec::new());
     }
-    claims(client, &set.metadata.namespace, |claim| is_scaled_away(set, &claim.name)).await
+    claims(client, &set.metadata.namespace, |claim| is_scaled_away(&set, &claim.name)).await
 }
 
-/// A set without `replicas` leaves their number to an autoscaler.
 fn is_scaled_away(set: &Workload, claim: &str) -> bool {
     let first = set.spec.ordinals.start;
     let ordinal = |template: &AnyObject| {
@@ -99,22 +121,25 @@ fn is_scaled_away(set: &Workload, claim: &str) -> bool {
             .parse::<i64>()
             .ok()
     };
-    let is_outside = |ordinal: i64| {
-        set.spec
-            .replicas
-            .is_some_and(|replicas| !(first..first.saturating_add(replicas)).contains(&ordinal))
-    };
-    set.spec.volume_claim_templates.iter().filter_map(ordinal).any(is_outside)
+    let kept = first..first.saturating_add(set.spec.replicas.unwrap_or(1));
+    set.spec
+        .volume_claim_templates
+        .iter()
+        .filter_map(ordinal)
+        .any(|ordinal| !kept.contains(&ordinal))
 }
 
-/// An empty namespace stands for all.
+/// Returns the part of a path that names a namespace. An empty one stands for all.
+fn scope(namespace: &str) -> String {
+    if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") }
+}
+
 async fn claims(
     client: &mut KubernetesApiClient,
     namespace: &str,
     is_lost: impl Fn(&Metadata) -> bool,
 ) -> Result<Vec<Loss>, ApiError> {
-    let scope =
-        if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    let scope = scope(namespace);
     let all = client.list_metadata(&format!("/api/v1{scope}/persistentvolumeclaims")).await?.items;
     let loss = |claim: Metadata| Loss {
         description: format!("the PersistentVolumeClaim {}, with its data", claim.full_name()),
@@ -136,7 +161,7 @@ mod tests {
             (Some(2), "data-db-1", false),
             (Some(0), "data-db-0", true),
             (Some(0), "data-db-other-0", false),
-            (None, "data-db-2", false),
+            (None, "data-db-1", true),
         ] {
             let spec = json!({"replicas": replicas, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
             let set =

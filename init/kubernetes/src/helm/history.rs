@@ -55,6 +55,8 @@ pub(super) struct RecordPaths {
 pub(super) struct History {
     store: Store,
     records: BTreeMap<u32, Record>,
+    /// The revision that a rollback needs. It outlasts Helm's limit of the history.
+    good: Option<u32>,
 }
 
 impl RecordPaths {
@@ -94,9 +96,10 @@ fn decode(body: &[u8]) -> Option<Record> {
 }
 
 impl History {
-    pub(super) fn new(store: Store, records: Vec<Record>) -> Self {
+    pub(super) fn new(store: Store, records: Vec<Record>, good: Option<u32>) -> Self {
         Self {
             store,
+            good,
             records: records.into_iter().map(|record| (record.number(), record)).collect(),
         }
     }
@@ -132,7 +135,9 @@ impl History {
             Call::Write(record) => self.write(record).await,
             Call::Delete(number) => {
                 let record = self.records.remove(&number).ok_or_else(missing)?;
-                self.store.delete(number).await?;
+                if self.good != Some(number) {
+                    self.store.delete(number).await?;
+                }
                 Ok(self.store.public_secret(&record))
             }
         }

@@ -73,8 +73,6 @@ pub(super) struct Failure {
     pub(super) digest: String,
     pub(super) attempt: u32,
     pub(super) reason: String,
-    /// The failed revision may have changed stored data.
-    pub(super) has_state: bool,
     pub(super) returned_to: Option<u32>,
 }
 
@@ -108,6 +106,11 @@ impl Ledger {
 
     pub(super) fn good(&self) -> Option<&Revision> {
         self.own.iter().find(|revision| Some(revision.number) == self.notes.good)
+    }
+
+    /// Returns true if this own revision, or a later one, may have changed stored data.
+    pub(super) fn has_state_since(&self, first: &Revision) -> bool {
+        self.own.iter().any(|own| own.number >= first.number && own.summary.has_state)
     }
 
     /// Returns the last public revision, unless the release is uninstalled.
@@ -151,13 +154,8 @@ mod tests {
             namespace: "b".into(),
             name: "c".into(),
         };
-        let failure = Failure {
-            digest: "a".into(),
-            attempt: 1,
-            reason: "why".into(),
-            has_state: true,
-            returned_to: Some(1),
-        };
+        let failure =
+            Failure { digest: "a".into(), attempt: 1, reason: "why".into(), returned_to: Some(1) };
         let written = (
             Notes {
                 good: Some(1),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use muster_kubernetes_objects::{Metadata, TypedObject};
 use muster_types::kubernetes::{HelmChart, ObjectName};
 
+use super::ledger::DIGEST_LABEL;
 use crate::api::{ApiError, KubernetesApiClient};
 use crate::manifests::Discovery;
 
@@ -65,8 +66,7 @@ impl<'a> Live<'a> {
         Ok(self.client.find(&path).await?.map(|object| (path, object)))
     }
 
-    /// Returns the objects of this release among `names`, without those of `staying`. Helm's annotations prove that an object
-    /// belongs to the release, because only somebody who may write the object can set them.
+    /// Returns the objects of this release's templates among `names`, without those of `staying`.
     pub(super) async fn leaving(
         &mut self,
         names: &[ObjectName],
@@ -79,7 +79,7 @@ impl<'a> Live<'a> {
                 found.extend(
                     self.find(name)
                         .await?
-                        .filter(|(_, object)| is_owner(self.chart, &object.metadata)),
+                        .filter(|(_, object)| is_of_templates(self.chart, &object.metadata)),
                 );
             }
         }
@@ -96,6 +96,14 @@ impl<'a> Live<'a> {
 pub(super) fn is_owner(chart: &HelmChart, object: &Metadata) -> bool {
     object.annotation(NAME_ANNOTATION) == chart.name
         && object.annotation(NAMESPACE_ANNOTATION) == chart.namespace
+}
+
+/// Only somebody who may write an object can set Helm's annotations. A controller copies them to the objects that it
+/// makes, and Muster gives them to the objects of `crds/`.
+fn is_of_templates(chart: &HelmChart, object: &Metadata) -> bool {
+    is_owner(chart, object)
+        && object.annotation(DIGEST_LABEL).is_empty()
+        && !object.owner_references.iter().any(|owner| owner.controller)
 }
 
 /// Returns true if the chart asks Helm to leave the object.

@@ -32,7 +32,7 @@ impl ChartObject {
             namespace: string(metadata("namespace")),
             name: string(metadata("name")),
         };
-        let events = string(metadata("annotations").and_then(|all| all.get(HOOK)));
+        let events = string(metadata("annotations").and_then(|all| all.get(HOOK))).to_lowercase();
         Self { name, events, text, json }
     }
 
@@ -104,7 +104,8 @@ pub(super) fn parse(manifest: &str) -> Result<Vec<ChartObject>, String> {
         let mut json = read_yaml(&text)?;
         match json.get_mut("items").and_then(Value::as_array_mut) {
             Some(items) => {
-                objects.extend(items.drain(..).map(|item| ChartObject::new(item.to_string(), item)))
+                objects
+                    .extend(items.drain(..).map(|item| ChartObject::new(item.to_string(), item)));
             }
             None => objects.push(ChartObject::new(text, json)),
         }
@@ -161,7 +162,7 @@ mod tests {
                 "kind: CustomResourceDefinition\nspec: {properties: {persistentVolumeClaim: {}}}",
                 false,
             ),
-            (&hook("post-install, pre-upgrade"), true),
+            (&hook("post-install, Pre-Upgrade"), true),
             (&hook("pre-install,test"), false),
         ] {
             assert_eq!(parse(text).unwrap()[0].has_state(), expected, "{text}");

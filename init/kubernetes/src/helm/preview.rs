@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use muster_kubernetes_objects::{ApiGroupList, Workload};
+use muster_kubernetes_objects::ApiGroupList;
 use muster_types::UnixMillis;
 use muster_types::kubernetes::{HelmChart, ObjectName};
-use serde::Deserialize as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::definitions::{self, Effect};
@@ -17,6 +16,7 @@ use super::ledger::{self, Revision};
 use super::live::is_kept_by_chart;
 use super::objects::{self, ChartObject};
 use super::process::Workspace;
+use super::reason::{ErrorKind, HelmError};
 use super::record::{self, Record, Release};
 use super::release::ReleaseView;
 use super::report::{ChartProblem, blocking};
@@ -24,9 +24,8 @@ use super::report::{ChartProblem, blocking};
 /// Charts that are rendered at a time.
 const AT_ONCE: usize = 4;
 
-/// Helm has no codes. These are its words for a kind that the API lacks, and for a template that calls `fail`.
-const UNKNOWN_KIND: &str = "ensure CRDs are installed first";
-const FAILED_TEMPLATE: &str = "execution error at";
+/// Most other releases that a notice names.
+const MAX_NAMED: usize = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub struct PreviewScope {
@@ -70,7 +69,7 @@ struct Draft<'a> {
     definitions: Vec<ChartObject>,
     rendered: Vec<ChartObject>,
     /// The Helm that could not render the chart for this cluster, and its reason.
-    failed: Option<(Workspace, String)>,
+    failed: Option<(Workspace, HelmError)>,
     /// The preview is complete, or cannot be completed.
     is_over: bool,
 }
@@ -153,7 +152,7 @@ impl<'a> Draft<'a> {
         let ReleaseView { ledger, chart, .. } = &self.release;
         let digest = ledger::digest(chart);
         if let Some(theirs) = ledger.installed().filter(|_| ledger.is_foreign()) {
-            if chart.adopts && digest.is_some() {
+            if chart.adopts {
                 let description = format!(
                     "the values that the release {} has from its installation by hand",
                     chart.release()
@@ -180,10 +179,10 @@ impl<'a> Draft<'a> {
         match json {
             Ok(json) => {
                 self.rendered =
-                    blocking(move || record::read::<Release>(json.as_bytes())?.objects()).await?
+                    blocking(move || record::read::<Release>(json.as_bytes())?.objects()).await?;
             }
-            Err(problem) if definitions.is_err() => return Err(problem),
-            Err(problem) => self.failed = Some((workspace, problem.to_string())),
+            Err(error) if definitions.is_err() => return Err(error.into()),
+            Err(error) => self.failed = Some((workspace, error)),
         }
         self.definitions = definitions?;
         Ok(())
@@ -217,7 +216,7 @@ impl<'a> Draft<'a> {
             .iter()
             .map(|record| format!("; {}/{} keeps running", record.metadata.namespace, chart.name))
             .collect();
-        let others: String = others.into_iter().take(AT_ONCE).collect();
+        let others: String = others.into_iter().take(MAX_NAMED).collect();
         self.preview.notice =
             Some(format!("there is no release {} to uninstall{others}", chart.release()));
         Ok(())
@@ -229,10 +228,12 @@ impl<'a> Draft<'a> {
         coming: &BTreeSet<String>,
         scope: PreviewScope,
     ) -> Result<(), ChartProblem> {
-        let Some((workspace, why)) = self.failed.take() else { return Ok(()) };
-        let lacks_kind = why.contains(UNKNOWN_KIND);
-        let may_pass = lacks_kind && scope.awaits_kinds
-            || !coming.is_empty() && (lacks_kind || why.contains(FAILED_TEMPLATE));
+        let Some((workspace, HelmError { kind, reason: why })) = self.failed.take() else {
+            return Ok(());
+        };
+        let lacks_kind = kind == ErrorKind::UnknownKind;
+        let may_pass =
+            lacks_kind && scope.awaits_kinds || !coming.is_empty() && kind != ErrorKind::Other;
         if !may_pass {
             return Err(ChartProblem::Failed(why));
         }
@@ -268,34 +269,37 @@ impl<'a> Draft<'a> {
 
     async fn compare(&mut self) -> Result<(), ChartProblem> {
         let is_installed = self.release.ledger.installed().is_some();
-        let present = if is_installed { self.release.present_objects().await? } else { Vec::new() };
+        let mut own = Vec::new();
+        if is_installed {
+            own = self.release.deployed_objects().await?;
+        }
+        let foreign = self.release.foreign_objects().await?;
         let ReleaseView { ledger, live, chart, .. } = &mut self.release;
         let Preview { objects: changes, losses, .. } = &mut self.preview;
         let mut add = |object: ObjectName, action: Action, fields: Vec<FieldChange>| {
-            changes.push(ObjectChange { object, action, fields })
+            changes.push(ObjectChange { object, action, fields });
         };
         for object in &self.definitions {
             match definitions::preview(live, object).await? {
                 Some(Effect::Create) => {
-                    add(live.identity(&object.name).await?, Action::Create, Vec::new())
+                    add(live.identity(&object.name).await?, Action::Create, Vec::new());
                 }
                 Some(Effect::Change(fields)) => {
-                    add(live.identity(&object.name).await?, Action::Change, fields)
+                    add(live.identity(&object.name).await?, Action::Change, fields);
                 }
                 None => {}
             }
         }
         let mut before = BTreeMap::new();
-        for object in present.iter().filter(|object| !object.is_hook()) {
+        for object in own.iter().chain(&foreign).filter(|object| !object.is_hook()) {
             before.insert(live.identity(&object.name).await?, &object.json);
         }
         for object in self.rendered.iter().filter(|object| !object.is_hook()) {
             let name = live.identity(&object.name).await?;
             if name.kind == "StatefulSet"
-                && let Ok(mut set) = Workload::deserialize(&object.json)
+                && let Some(path) = live.path(&object.name).await?
             {
-                set.metadata.namespace.clone_from(&name.namespace);
-                losses.extend(guard::of_scaling(&mut live.client, &set).await?);
+                losses.extend(guard::of_scaling(&mut live.client, &path, &object.text).await?);
             }
             match before.get(&name).map(|old| diff::fields(old, &object.json)) {
                 None => add(name, Action::Create, Vec::new()),
@@ -303,7 +307,7 @@ impl<'a> Draft<'a> {
                 Some(fields) => add(name, Action::Change, fields),
             }
         }
-        let mut names = objects::names(&present);
+        let mut names = [objects::names(&own), objects::names(&foreign)].concat();
         names.extend(ledger.notes.leftovers.iter().cloned());
         let staying = [objects::names(&self.rendered), objects::names(&self.definitions)].concat();
         for (_, object) in live.leaving(&names, &staying).await? {
@@ -316,8 +320,7 @@ impl<'a> Draft<'a> {
         }
         let (hooks, event) = match chart.source {
             Some(_) => (&self.rendered[..], if is_installed { "upgrade" } else { "install" }),
-            None if ledger.ahead().is_some() => (&[][..], ""),
-            None => (&present[..], "delete"),
+            None => (&own[..], "delete"),
         };
         for hook in hooks.iter().filter(|object| object.runs_at(event)) {
             add(live.identity(&hook.name).await?, Action::Run, Vec::new());

@@ -17,11 +17,12 @@ use tokio::time::timeout;
 use tracing::warn;
 use zeroize::Zeroizing;
 
+use super::archive;
 use super::inputs::{ChartAccess, ChartInputs};
 use super::objects::{self, ChartObject};
 use super::proxy::Proxy;
+use super::reason::HelmError;
 use super::report::{ChartProblem, blocking};
-use super::{archive, reason};
 use crate::host::{HELM, KubernetesHost, RUN_DIR, failed, make_directory};
 use crate::program;
 use crate::registry_logins::RegistryLogin;
@@ -117,15 +118,16 @@ impl Workspace {
             }
             Some(ChartSource::Upload(_)) | None => return Ok(()),
         }
-        self.run(&arguments).await.map(drop)
+        self.run(&arguments).await?;
+        Ok(())
     }
 
     /// Returns the path of the chart. Helm chooses the name of a download.
-    fn archive(&self) -> Result<String, ChartProblem> {
+    fn archive(&self) -> Result<String, HelmError> {
         let first = fs::read_dir(self.directory.join(DOWNLOADS))
             .and_then(|mut all| all.next().ok_or(io::ErrorKind::NotFound)?);
         let first = first
-            .map_err(|error| ChartProblem::Failed(format!("Helm has left no archive: {error}")))?;
+            .map_err(|error| HelmError::other(format!("Helm has left no archive: {error}")))?;
         Ok(first.path().display().to_string())
     }
 
@@ -178,17 +180,18 @@ impl Workspace {
     }
 
     /// Returns the JSON of the revision that an upgrade would make.
-    pub(super) async fn render(&self) -> Result<String, ChartProblem> {
+    pub(super) async fn render(&self) -> Result<String, HelmError> {
         self.upgrade_with(&["--dry-run=server", "--output=json"]).await
     }
 
     /// Installs or upgrades the release. Waits for its hooks, and not for its workloads.
     pub(super) async fn upgrade(&self, labels: &[(String, String)]) -> Result<(), ChartProblem> {
         let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        self.upgrade_with(&["--labels", &labels.join(","), &self.hook_timeout()]).await.map(drop)
+        self.upgrade_with(&["--labels", &labels.join(","), &self.hook_timeout()]).await?;
+        Ok(())
     }
 
-    async fn upgrade_with(&self, arguments: &[&str]) -> Result<String, ChartProblem> {
+    async fn upgrade_with(&self, arguments: &[&str]) -> Result<String, HelmError> {
         let archive = self.archive()?;
         let fixed = [
             "upgrade",
@@ -203,13 +206,21 @@ impl Workspace {
         self.run(&[&fixed[..], &FORCED, arguments].concat()).await
     }
 
-    pub(super) async fn roll_back(&self, number: u32) -> Result<(), ChartProblem> {
+    /// `secrets`: the values of that revision.
+    pub(super) async fn roll_back(
+        &mut self,
+        number: u32,
+        secrets: Vec<String>,
+    ) -> Result<(), ChartProblem> {
+        self.secrets.extend(secrets);
         let own = ["rollback", &self.chart.name, &number.to_string(), &self.hook_timeout()];
-        self.run(&[&own[..], &FORCED].concat()).await.map(drop)
+        self.run(&[&own[..], &FORCED].concat()).await?;
+        Ok(())
     }
 
     pub(super) async fn uninstall(&self) -> Result<(), ChartProblem> {
-        self.run(&["uninstall", &self.chart.name, &self.hook_timeout()]).await.map(drop)
+        self.run(&["uninstall", &self.chart.name, &self.hook_timeout()]).await?;
+        Ok(())
     }
 
     /// Returns all that Helm wanted to delete without consent.
@@ -222,7 +233,7 @@ impl Workspace {
     }
 
     /// Returns Helm's output, which may have values. The error has none.
-    async fn run(&self, arguments: &[&str]) -> Result<String, ChartProblem> {
+    async fn run(&self, arguments: &[&str]) -> Result<String, HelmError> {
         let mut command =
             program::command(Path::new(&format!("/proc/self/fd/{}", self.program.as_raw_fd())));
         // It names the manager of the fields, so a person's Helm has no conflicts with this one.
@@ -245,10 +256,10 @@ impl Workspace {
         kill_with_parent(command.as_std_mut());
         let limit = TIMEOUT + self.chart.timeout;
         let ended = timeout(limit, command.output()).await;
-        let ended = ended
-            .map_err(|_| ChartProblem::Failed(format!("Helm has not ended within {limit:?}")))?;
+        let ended =
+            ended.map_err(|_| HelmError::other(format!("Helm has not ended within {limit:?}")))?;
         let output =
-            ended.map_err(|error| ChartProblem::Failed(format!("cannot run Helm: {error}")))?;
+            ended.map_err(|error| HelmError::other(format!("cannot run Helm: {error}")))?;
         let [out, err] =
             [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         let why = match err.split_once("Error: ") {
@@ -260,7 +271,7 @@ impl Workspace {
             Some((_, why)) => why.to_owned(),
             None => format!("Helm has ended with {}: {err}", output.status),
         };
-        Err(ChartProblem::Failed(reason::without(&why, &self.secrets)))
+        Err(HelmError::of_output(&why, &self.secrets))
     }
 }
 

@@ -17,7 +17,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use muster_kubernetes_objects::Workload;
 use rustls::ServerConfig;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -26,7 +25,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::guard::Guard;
@@ -45,7 +43,7 @@ pub(super) struct Proxy {
     /// It has the token, and no key of the cluster.
     pub(super) kubeconfig: String,
     handler: Arc<Handler>,
-    _task: AbortOnDropHandle<()>,
+    _server: JoinSet<()>,
 }
 
 struct Handler {
@@ -87,8 +85,9 @@ impl Proxy {
             guard: guard.map(Mutex::new),
             created: Mutex::default(),
         });
-        let task = tokio::spawn(serve(listener, Arc::new(config).into(), Arc::clone(&handler)));
-        Ok(Self { kubeconfig, handler, _task: AbortOnDropHandle::new(task) })
+        let mut server = JoinSet::new();
+        server.spawn(serve(listener, Arc::new(config).into(), Arc::clone(&handler)));
+        Ok(Self { kubeconfig, handler, _server: server })
     }
 
     /// Returns all that was not deleted.
@@ -198,18 +197,16 @@ impl Handler {
     }
 }
 
-/// Refuses a `StatefulSet` with which Kubernetes would delete claims. Helm sends the whole object, as JSON.
+/// Refuses a `StatefulSet` with which Kubernetes would delete claims. Helm sends the whole object.
 async fn check_scaling(guard: &Mutex<Guard>, path: &str, body: &[u8]) -> Result<(), ApiError> {
-    let Some((namespace, _)) = path
-        .strip_prefix("/apis/apps/v1/namespaces/")
-        .and_then(|rest| rest.split_once("/statefulsets"))
-    else {
+    let is_set = matches!(
+        path.split('/').collect::<Vec<_>>()[..],
+        ["", "apis", "apps", "v1", "namespaces", _, "statefulsets", _]
+    );
+    if !is_set {
         return Ok(());
-    };
-    // The API server names the mistake of a set that cannot be read.
-    let Ok(mut set) = serde_json::from_slice::<Workload>(body) else { return Ok(()) };
-    namespace.clone_into(&mut set.metadata.namespace);
-    let losses = guard.lock().await.refused_scaling(&set).await?;
+    }
+    let losses = guard.lock().await.refused_scaling(path, &String::from_utf8_lossy(body)).await?;
     if losses.is_empty() {
         return Ok(());
     }

@@ -3,6 +3,49 @@
 use data_encoding::BASE64;
 use muster_types::text::sanitize_within;
 
+use super::report::ChartProblem;
+
+/// The failure of a run.
+#[derive(Debug)]
+pub(super) struct HelmError {
+    pub(super) kind: ErrorKind,
+    pub(super) reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ErrorKind {
+    /// The templates have rendered, and the API lacks a kind of theirs.
+    UnknownKind,
+    /// A template has called `fail` or `required`.
+    FailedTemplate,
+    Other,
+}
+
+impl HelmError {
+    pub(super) const fn other(reason: String) -> Self {
+        Self { kind: ErrorKind::Other, reason }
+    }
+
+    /// Helm has no codes, so its words must tell the kind. A value may be one of these words.
+    pub(super) fn of_output(printed: &str, secrets: &[String]) -> Self {
+        let kinds = [
+            ("execution error at", ErrorKind::FailedTemplate),
+            ("ensure CRDs are installed first", ErrorKind::UnknownKind),
+        ];
+        let kind = kinds
+            .into_iter()
+            .find(|(words, _)| printed.contains(words))
+            .map_or(ErrorKind::Other, |(_, kind)| kind);
+        Self { kind, reason: without(printed, secrets) }
+    }
+}
+
+impl From<HelmError> for ChartProblem {
+    fn from(error: HelmError) -> Self {
+        Self::Failed(error.reason)
+    }
+}
+
 /// Bytes of a reason. Helm names the template and the object before the cause.
 const MAX_REASON: usize = 1024;
 
@@ -53,6 +96,15 @@ pub(super) fn without(printed: &str, secrets: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_value_does_not_hide_the_kind_of_an_error() {
+        let error = HelmError::of_output("execution error at (a.yaml)", &["error".to_owned()]);
+        assert_eq!(
+            (error.kind, error.reason.contains("error")),
+            (ErrorKind::FailedTemplate, false)
+        );
+    }
 
     #[test]
     fn no_form_of_a_value_is_left_and_the_rest_is() {

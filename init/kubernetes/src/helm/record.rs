@@ -35,6 +35,7 @@ pub(super) struct Release {
     manifest: String,
     hooks: Vec<Hook>,
     apply_method: String,
+    config: Value,
 }
 
 #[derive(Default, Deserialize)]
@@ -63,6 +64,22 @@ impl Release {
             all.extend(objects::parse(&hook.manifest)?);
         }
         Ok(all)
+    }
+
+    /// Returns the texts and numbers in its values.
+    pub(super) fn secrets(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        let mut open = vec![&self.config];
+        while let Some(value) = open.pop() {
+            match value {
+                Value::String(text) => found.push(text.clone()),
+                Value::Number(number) => found.push(number.to_string()),
+                Value::Array(items) => open.extend(items),
+                Value::Object(pairs) => open.extend(pairs.values()),
+                Value::Null | Value::Bool(_) => {}
+            }
+        }
+        found
     }
 
     pub(super) fn summary(&self) -> Result<Summary, String> {
@@ -123,8 +140,8 @@ impl Record {
 
     fn with_json(mut self, mut json: Value, status: &str) -> Self {
         json["info"]["status"] = status.into();
-        let mut packer = GzEncoder::new(Vec::new(), Compression::best());
-        let packed = packer.write_all(json.to_string().as_bytes()).and_then(|()| packer.finish());
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        let packed = encoder.write_all(json.to_string().as_bytes()).and_then(|()| encoder.finish());
         self.payload = BASE64.encode(&packed.expect("a vector takes all bytes")).into_bytes();
         self.labels.insert("status".to_owned(), status.to_owned());
         self

@@ -55,12 +55,13 @@ impl<'a> ReleaseView<'a> {
         Ok(records)
     }
 
+    /// Helm may take a manifest that Muster cannot read. That must not freeze the release.
     pub(super) async fn own_objects(
         &mut self,
         number: u32,
     ) -> Result<Vec<ChartObject>, ChartProblem> {
         let record = self.store.own_record(number).await?;
-        blocking(move || record.release()?.objects()).await
+        Ok(self.or_empty(blocking(move || record.release()?.objects()).await))
     }
 
     /// Reads a record that somebody else has written. A damaged one counts as empty, so that it freezes no release.
@@ -97,20 +98,20 @@ impl<'a> ReleaseView<'a> {
         })
     }
 
-    /// Returns the objects of the last own revision that was deployed, and then those of a later one of somebody else.
-    pub(super) async fn present_objects(&mut self) -> Result<Vec<ChartObject>, ChartProblem> {
+    /// Returns the objects of the last own revision that was deployed.
+    pub(super) async fn deployed_objects(&mut self) -> Result<Vec<ChartObject>, ChartProblem> {
         let own =
             self.ledger.deployed().or(self.ledger.own.last()).filter(|_| !self.ledger.is_foreign());
-        let mut all = match own.map(|own| own.number) {
-            Some(number) => self.own_objects(number).await?,
-            None => Vec::new(),
-        };
-        all.extend(self.foreign_objects().await?);
-        Ok(all)
+        match own.map(|own| own.number) {
+            Some(number) => self.own_objects(number).await,
+            None => Ok(Vec::new()),
+        }
     }
 
+    /// Returns the names in that revision, and in a later one of somebody else.
     pub(super) async fn present_names(&mut self) -> Result<Vec<ObjectName>, ChartProblem> {
-        Ok(objects::names(&self.present_objects().await?))
+        let own = objects::names(&self.deployed_objects().await?);
+        Ok([own, objects::names(&self.foreign_objects().await?)].concat())
     }
 
     /// Prepares a Helm that sees these records. Without a guard, it can change nothing.
@@ -119,7 +120,11 @@ impl<'a> ReleaseView<'a> {
         records: Vec<Record>,
         guard: Option<Guard>,
     ) -> Result<Workspace, ChartProblem> {
-        let history = History::new(Store::new(&mut self.live.client, self.chart), records);
+        let history = History::new(
+            Store::new(&mut self.live.client, self.chart),
+            records,
+            self.ledger.notes.good,
+        );
         let proxy = Proxy::start(&self.helm.specs, history, guard).await;
         let proxy =
             proxy.map_err(|error| ChartProblem::Failed(format!("cannot serve Helm: {error}")))?;
@@ -128,24 +133,13 @@ impl<'a> ReleaseView<'a> {
             .await
     }
 
-    fn for_helm(&self) -> String {
-        format!("{} -n {}", self.chart.name, self.chart.namespace)
-    }
-
-    pub(super) fn running_elsewhere(&self) -> String {
-        format!(
-            "waits for another run of Helm; if that has ended, use `helm rollback {}`",
-            self.for_helm()
-        )
-    }
-
     /// Says why Muster leaves the release of a person alone.
     pub(super) fn refusal(&self) -> String {
-        let release = self.for_helm();
+        let release = format!("{} -n {}", self.chart.name, self.chart.namespace);
         let next = match (&self.chart.source, self.chart.adopts) {
-            (None, _) => format!("use `helm uninstall {release}`, or remove the entry"),
+            (None, false) => "to uninstall it without its hooks, add `adopt: true`".to_owned(),
             (Some(_), false) => format!("to take it over, copy its values from `helm get values {release}`, and add `adopt: true`"),
-            (Some(_), true) => "nobody has agreed to the takeover of its last revision; raise the entry's `attempt`".to_owned(),
+            (_, true) => "nobody has agreed to the takeover of its last revision; raise the entry's `attempt`".to_owned(),
         };
         format!("Muster has not installed the release {}; {next}", self.chart.release())
     }

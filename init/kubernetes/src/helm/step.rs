@@ -7,6 +7,8 @@ use super::ledger::{DEPLOYED, Failure, Ledger, Revision};
 /// Age from which the unfinished revision of a person counts as abandoned.
 const ABANDONED: Duration = Duration::from_mins(30);
 
+const UNINSTALLING: &str = "uninstalling";
+
 /// What an entry asks for.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wish {
@@ -34,6 +36,8 @@ pub(super) enum Step {
     Mirror(u32),
     /// A run of Muster has not finished this revision. While it exists, Helm refuses every other.
     Discard(u32),
+    /// An uninstall of this revision has failed, and is no longer wanted. Helm would refuse to upgrade it.
+    Revive(u32),
     /// This public revision claims to be the entry's. It is compared with what Muster renders.
     Verify(u32),
     /// Makes a record that stands in for this public revision.
@@ -71,6 +75,8 @@ pub(super) fn next_step(ledger: &Ledger, wish: &Wish) -> Step {
         == (last.number, &last.status, &last.digest);
     if last.is_pending() {
         Step::Discard(last.number)
+    } else if last.status == UNINSTALLING {
+        Step::Revive(last.number)
     } else if ledger.deployed().is_none() {
         Step::Forget
     } else if !is_copied && !last.digest.is_empty() && ledger.ahead().is_none() {
@@ -95,21 +101,20 @@ fn behind(ledger: &Ledger, wish: &Wish, theirs: &Revision) -> Option<Step> {
     // The leader before may have been one of 0.2.0, whose Helm has ended with it.
     let is_musters = !theirs.run.is_empty()
         && ledger.public.iter().filter(|one| one.run == theirs.run).count() == 1;
-    let is_running = theirs.is_pending() || theirs.status == "uninstalling";
+    let is_running = theirs.is_pending() || theirs.status == UNINSTALLING;
     if is_running && !is_musters && theirs.age < ABANDONED {
         return Some(Step::Yield);
     }
     if ledger.is_foreign() {
-        let is_agreed =
-            wish.adopts && wish.digest.is_some() && ledger.consent.contains(&theirs.uid);
+        let is_agreed = wish.adopts && ledger.consent.contains(&theirs.uid);
         let is_rebased = ledger
             .own
             .first()
             .is_some_and(|base| base.number == theirs.number && base.digest.is_empty());
         return match (is_agreed, is_rebased) {
             (false, _) => Some(Step::Refuse),
-            (true, false) => Some(Step::Rebase(theirs.number)),
-            (true, true) => None,
+            (true, false) if wish.digest.is_some() => Some(Step::Rebase(theirs.number)),
+            (true, _) => None,
         };
     }
     let digest = wish.digest.as_ref()?;
@@ -130,10 +135,8 @@ fn with_own_records(ledger: &Ledger, wish: &Wish, digest: &str, last: &Revision)
     let notes = &ledger.notes;
     let is_in_place = match &notes.failure {
         Some(failure) if failure.returned_to.is_some() => last.status == DEPLOYED,
-        Some(failure) => match ledger.good() {
-            Some(good)
-                if wish.rolls_back.unwrap_or(!failure.has_state && !good.summary.has_state) =>
-            {
+        Some(_) => match ledger.good() {
+            Some(good) if wish.rolls_back.unwrap_or(!ledger.has_state_since(good)) => {
                 return Step::Rollback(good.number);
             }
             _ => last.deploys(digest),
@@ -197,6 +200,7 @@ mod tests {
             ("failed a 1", "=", "a", Step::Forget),
             ("pending-install a 1", "=", "a", Step::Discard(1)),
             ("deployed a 1, pending-upgrade b 2", "deployed a 1", "a", Step::Discard(2)),
+            ("superseded a 1, uninstalling b 2", "=", "b", Step::Revive(2)),
             // Somebody has changed the public records.
             ("deployed a 1", "deployed  1", "a", Step::Mirror(1)),
             ("deployed a 1", "failed a 1", "a", Step::Mirror(1)),
@@ -254,17 +258,16 @@ mod tests {
             (unready, false, None, None, Step::Rollback(1)),
             (unready, true, Some(true), None, Step::Rollback(1)),
             (unready, true, None, None, Step::Await(2)),
+            // The revision in between may have migrated the data.
+            ("superseded a 1, superseded c 2, deployed b 3", true, None, None, Step::Await(3)),
             (unready, false, Some(false), None, Step::Await(2)),
             ("deployed a 1, failed b 2", true, None, None, Step::Hold),
             (returned, false, None, Some(1), Step::Await(3)),
         ] {
             let mut ledger = ledger(own, "=");
-            ledger.notes.failure = Some(Failure {
-                digest: "b".to_owned(),
-                has_state,
-                returned_to,
-                ..Failure::default()
-            });
+            ledger.own[1].summary.has_state = has_state;
+            ledger.notes.failure =
+                Some(Failure { digest: "b".to_owned(), returned_to, ..Failure::default() });
             let wish = Wish { rolls_back, ..wish("b") };
             assert_eq!(next_step(&ledger, &wish), expected, "{own} {has_state} {rolls_back:?}");
             assert_eq!(next_step(&ledger, &Wish { attempt: 2, ..wish }), Step::Forgive);

@@ -25,6 +25,9 @@ const NAMESPACE_LABEL: &str = "muster.internal/release-namespace";
 /// Annotation with JSON: the summary of a record, the notes or the consent. So one list of metadata has the whole ledger.
 const CONTENT: &str = "muster.internal/content";
 
+/// Helm counts on from the revision of somebody else, so its number must leave room.
+const MAX_FOREIGN_NUMBER: u32 = 1 << 30;
+
 const NOTES: &str = "notes";
 const CONSENT: &str = "consent";
 
@@ -106,6 +109,8 @@ impl Store {
                 .filter_map(|secret| revision(&secret.metadata, &self.public_prefix(), now)),
         );
         ledger.own.sort_by_key(|revision| revision.number);
+        let highest = ledger.own.last().map_or(0, |own| own.number).max(MAX_FOREIGN_NUMBER);
+        ledger.public.retain(|revision| revision.number <= highest);
         ledger.public.sort_by_key(|revision| revision.number);
         Ok(ledger)
     }
@@ -170,8 +175,12 @@ impl Store {
 
     /// Deletes a revision. The public copy goes first, so that it never looks like the work of somebody else.
     pub(super) async fn delete(&mut self, number: u32) -> Result<(), ApiError> {
-        self.client.delete(&self.public_path(number)).await?;
+        self.delete_public(number).await?;
         self.delete_own(number).await
+    }
+
+    pub(super) async fn delete_public(&mut self, number: u32) -> Result<(), ApiError> {
+        self.client.delete(&self.public_path(number)).await
     }
 
     pub(super) async fn delete_own(&mut self, number: u32) -> Result<(), ApiError> {
@@ -189,8 +198,7 @@ impl Store {
 
 /// Returns `None` for a Secret whose name is not that of its revision.
 fn revision(metadata: &Metadata, prefix: &str, now: UnixMillis) -> Option<Revision> {
-    // Helm counts on, so the number must leave room.
-    let number = u32::try_from(metadata.label("version").parse::<i32>().ok()?).ok()?;
+    let number = metadata.label("version").parse().ok()?;
     (metadata.name == format!("{prefix}{number}")).then(|| Revision {
         number,
         uid: metadata.uid.clone(),

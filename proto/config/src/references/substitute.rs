@@ -2,13 +2,12 @@
 //!
 //! An error completes a sentence about the source, and repeats nothing of it.
 
-use std::fmt::Write as _;
-
 use muster_types::text::quoted;
 
 use super::secret_field::SecretField;
 use crate::problem::Problems;
 use crate::tree::{self, Value, YamlNode};
+use crate::write::quote;
 
 /// The key that selects all of a document.
 pub(super) const WHOLE_DOCUMENT: &str = ".";
@@ -36,8 +35,9 @@ pub(super) fn of_yaml(content: &str, key: &str, field: SecretField) -> Result<St
     let blanks = std::mem::take(&mut problems.blanks);
     let root = problems.finish(root).map_err(|error| {
         let line = error.problems.first().map_or(1, |problem| problem.line);
+        let cause = tree::invisible_cause(content, 1);
         format!(
-            "has a mistake of YAML at its line {line}; a value with special characters needs quotes"
+            "has a mistake of YAML at its line {line}{cause}; indent with spaces, and quote special characters"
         )
     })?;
     if matches!(root.value, Value::Null) {
@@ -109,19 +109,4 @@ fn flow(node: &YamlNode) -> String {
             format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
         }
     }
-}
-
-/// Quotes a text, and escapes what a YAML parser could take for the end of a line or refuse.
-fn quote(text: &str) -> String {
-    let mut escaped = String::new();
-    for c in serde_json::Value::from(text).to_string().chars() {
-        if c.is_control()
-            || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
-        {
-            write!(escaped, "\\u{:04x}", u32::from(c)).expect("a String takes any text");
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
 }

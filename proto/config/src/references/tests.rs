@@ -58,7 +58,9 @@ fn chart_values(values: &str, content: &str) -> Json {
 
 fn file_content(content: &str) -> String {
     let text = resolve("machine: {files: [{path: /a, content: !file a}]}", content).unwrap();
-    let config = ClusterConfig::parse(&files(&text)).unwrap();
+    // `config patch` writes the value a second time.
+    let patched = crate::merge_patch(&ConfigFiles::new(), &text).unwrap();
+    let config = ClusterConfig::parse(&patched).unwrap();
     let files = config.settings(&"a".parse().unwrap(), Role::Worker).files;
     files.into_values().next().unwrap().content
 }
@@ -90,6 +92,7 @@ fn only_a_single_line_loses_its_end_and_never_that_of_a_file() {
     }
     assert_eq!(chart_values("{a: !file a}", "a\r\nb\r\n"), json!({"a": "a\nb\n"}));
     assert_eq!(["a", "a\n"].map(file_content), ["a", "a\n"]);
+    assert_eq!(file_content("a\u{7f}\u{85}\u{2028}"), "a\u{7f}\u{85}\u{2028}");
 }
 
 #[test]

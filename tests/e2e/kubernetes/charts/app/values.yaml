@@ -2,7 +2,7 @@ password: none
 # The tag of a Deployment's image; without one, there is no Deployment.
 tag: ""
 command: sleep 99999
-# The replicas of a StatefulSet whose claims Kubernetes deletes with it. No pod of it is ever scheduled.
+# The replicas of a StatefulSet whose claims Kubernetes deletes with it. No pod of it is ever scheduled. A text leaves the field out.
 members: null
 claim: false
 extra: false

@@ -27,7 +27,9 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: {{ $name }}}
 spec:
+  {{- if not (kindIs "string" .Values.members) }}
   replicas: {{ .Values.members }}
+  {{- end }}
   podManagementPolicy: Parallel
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
   selector: {matchLabels: {set: {{ $name }}}}
