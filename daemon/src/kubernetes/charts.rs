@@ -174,7 +174,7 @@ impl Progress {
         let (state, detail) = if is_first {
             (ChartState::Unknown, "is being checked")
         } else {
-            (ChartState::Progressing, "is being installed")
+            (ChartState::Progressing, "is being applied")
         };
         report.state = state;
         detail.clone_into(&mut report.detail);

@@ -160,9 +160,10 @@ fn definition(kind: &str, fields: &Value) -> String {
     .to_string()
 }
 
+const ROUTE_FIELDS: &str = "get crd routes.example.com -o jsonpath={..spec.properties}";
+
 fn definitions_follow_the_chart(app: &App) -> Result<()> {
     let (host, tls) = (json!({"host": {"type": "string"}}), json!({"tls": {"type": "boolean"}}));
-    let fields = "get crd routes.example.com -o jsonpath={..spec.properties}";
     upload(app.cluster, "kinds", "1.0.0", &[("crds/route.yaml", definition("Route", &host))], &[])?
         .success()?;
     app.add(&json!({"chart": "kinds", "values": {"custom": "Route"}}), &["--wait"])?.success()?;
@@ -190,15 +191,15 @@ fn definitions_follow_the_chart(app: &App) -> Result<()> {
     );
     ensure!(!app.has("crd transports.example.com")?, "the dry run has made a change");
     upload(app.cluster, "kinds", "2.0.0", &second, &["--wait"])?.success()?;
-    ensure!(app.kubectl.run(fields)?.success()? == tls.to_string() && app.has("transport a")?);
+    ensure!(app.kubectl.run(ROUTE_FIELDS)?.json()? == tls && app.has("transport a")?);
     ensure!(!app.has("crd others.example.com")?, "a disabled subchart has brought its CRD");
-    // The templates of the first version lack a CRD.
-    app.cluster.run(&format!("config rollback {first} --wait"))?.failure(2)?;
+    // The first version lacks a CRD of the templates, and a field that an object has.
+    app.kubectl.run(r#"patch route kinds --type merge -p {"spec":{"tls":true}}"#)?.success()?;
+    let asked = app.cluster.run(&format!("config rollback {first} --wait"))?.failure(2)?;
+    ensure!(asked.contains("gates.example.com") && asked.contains("spec.tls"), "{asked}");
     app.cluster.run(&format!("config rollback {first} --wait --yes"))?.success()?;
-    ensure!(
-        app.kubectl.run(fields)?.success()? == host.to_string()
-            && !app.has("crd gates.example.com")?
-    );
+    ensure!(app.kubectl.run(ROUTE_FIELDS)?.json()? == host && !app.has("crd gates.example.com")?);
+    a_failed_upgrade_leaves_its_definitions_until_the_entry_returns(app, &second)?;
     app.change(&json!({"uninstall": true}), &["--yes", "--wait"])?.success()?;
     ensure!(
         !app.has("route kinds")?
@@ -206,6 +207,38 @@ fn definitions_follow_the_chart(app: &App) -> Result<()> {
             && app.has("crd transports.example.com")?
     );
     Ok(())
+}
+
+/// The templates of the first version are deployed, and `second` has the files of the next one.
+fn a_failed_upgrade_leaves_its_definitions_until_the_entry_returns(
+    app: &App,
+    second: &[(&str, String)],
+) -> Result<()> {
+    let good = app.config_version()?;
+    let invalid = (
+        "templates/invalid.yaml",
+        "{apiVersion: v1, kind: Service, metadata: {name: a}}".to_owned(),
+    );
+    upload(app.cluster, "kinds", "2.0.1", &[second, &[invalid]].concat(), &["--wait"])?
+        .failure(1)?;
+    app.until_state("rolled-back")?;
+    ensure!(
+        app.has("crd gates.example.com")?
+            && app.kubectl.run(ROUTE_FIELDS)?.success()?.contains("tls")
+    );
+    let revisions = app.history()?;
+    app.cluster.run(&format!("config rollback {good} --wait --yes"))?.success()?;
+    ensure!(
+        app.kubectl.run(ROUTE_FIELDS)?.success()?.contains("host") && app.history()? == revisions
+    );
+
+    // Nobody agrees to the end of a trial.
+    upload(app.cluster, "kinds", "2.0.0", second, &["--try", "20s", "--wait", "--yes"])?
+        .success()?;
+    app.kubectl.run(r#"patch route kinds --type merge -p {"spec":{"tls":true}}"#)?.success()?;
+    app.kubectl.until("get transport a -o name --ignore-not-found", "")?;
+    app.until_state("deployed")?;
+    app.kubectl.until("get route kinds -o jsonpath={.spec.tls}", "true")
 }
 
 fn a_moved_release_keeps_running(app: &App) -> Result<()> {
@@ -246,6 +279,11 @@ fn an_upgrade_without_its_image_goes_back_once(app: &App) -> Result<()> {
         .ctl(&["config", "patch", "-p", "machine: {nodeLabels: {a: b}}", "--wait"])?
         .failure(1)?;
     ensure!(app.history()?.len() == 3, "{:?}", app.history()?);
+    let other = App::new(app.cluster, &app.kubectl, "other");
+    other.add(&json!({"values": {"tag": "1"}}), &["--wait"])?.failure(1)?;
+    let ready =
+        other.kubectl.run("get deployment other -o jsonpath={.status.readyReplicas}")?.success()?;
+    ensure!(ready == "1", "the failure of one chart has ended the wait for another");
     app.change(&json!({"attempt": 2}), &["--wait"])?.failure(1)?;
     ensure!(app.history()?.len() == 5, "{:?}", app.history()?);
     app.cluster.run(&format!("config rollback {good} --yes --wait"))?.success()?;

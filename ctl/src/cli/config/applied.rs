@@ -132,7 +132,9 @@ impl Applied {
                 only = Some(members.into_iter().map(|member| member.name).collect());
                 which = " to reboot";
             }
-            wait_until_applied(api, self.version, only.as_ref(), options.safety.timeout).await?;
+            let changed: Vec<_> = self.settings().map(|change| change.path.as_str()).collect();
+            wait_until_applied(api, self.version, &changed, only.as_ref(), options.safety.timeout)
+                .await?;
             out.note(&format!("Every node{which} has applied version {}.", self.version));
         }
         if options.mode == Mode::Reboot {

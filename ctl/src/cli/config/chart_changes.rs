@@ -87,7 +87,7 @@ impl From<FieldChange> for FieldView {
 impl ChartView {
     /// Returns `None` if nothing is known to change.
     pub(super) fn text(&self) -> Option<String> {
-        let mut lines = vec![format!("release {}:", self.release)];
+        let mut lines = vec![format!("release {}{}:", self.release, self.summary())];
         if !self.values.is_empty() {
             lines.push("  ~ values".to_owned());
             lines.extend(self.values.iter().flat_map(FieldView::lines));
@@ -105,6 +105,18 @@ impl ChartView {
         }
         let shown: Vec<_> = lines.iter().map(|line| sanitize_within(line, MAX_LINE)).collect();
         (shown.len() > 1).then(|| shown.join("\n"))
+    }
+
+    fn summary(&self) -> String {
+        let count = |(action, word)| {
+            let number = self.objects.iter().filter(|object| object.action == action).count();
+            (number > 0).then(|| format!("{number} {word}"))
+        };
+        let parts: Vec<_> = [("create", "new"), ("change", "changed"), ("delete", "deleted")]
+            .into_iter()
+            .filter_map(count)
+            .collect();
+        if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
     }
 }
 

@@ -24,6 +24,9 @@ const RESTART_PENDING: &str = "runs with earlier flags or files until `musterctl
 const REBOOT_PENDING: &str =
     "runs with earlier settings until `musterctl config rollout` reboots it";
 
+/// The next step if the version before has the same failure.
+const OLDER_FAILURE: &str = "correct the entry of that chart, which an earlier version has changed";
+
 /// Interval at which `--wait` asks.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -121,11 +124,12 @@ fn wait_limit(timeout: Option<Duration>, progressing_until: Duration) -> Duratio
 pub(super) async fn wait_until_applied(
     api: &mut ApiClient,
     version: u64,
+    changed: &[&str],
     only: Option<&BTreeSet<String>>,
     timeout: Option<Duration>,
 ) -> Result<(), CommandFailure> {
     let mut progress = ProgressDisplay::new();
-    let outcome = wait(api, version, only, timeout, &mut progress).await;
+    let outcome = wait(api, version, changed, only, timeout, &mut progress).await;
     progress.finish();
     for warning in outcome? {
         print_notice(&warning);
@@ -137,6 +141,7 @@ pub(super) async fn wait_until_applied(
 async fn wait(
     api: &mut ApiClient,
     version: u64,
+    changed: &[&str],
     only: Option<&BTreeSet<String>>,
     timeout: Option<Duration>,
     progress: &mut ProgressDisplay,
@@ -164,6 +169,8 @@ async fn wait(
                 }
                 let current = reply.nodes.iter_mut().filter(|node| node.version == version);
                 warnings.extend(current.flat_map(take_warnings));
+                let is_older =
+                    reply.nodes.iter().all(|node| has_only_older_failures(node, changed));
                 let nodes = reply.nodes.into_iter().map(|node| NodeView::new(node, version));
                 let (applied, mut left): (Vec<_>, Vec<_>) =
                     nodes.partition(|node| matches!(node.state, "applied" | "restart-pending"));
@@ -176,8 +183,14 @@ async fn wait(
                 let lines: Vec<_> = left.iter().map(NodeView::line).collect();
                 if left.is_empty() {
                     return Ok(warnings);
-                } else if left.iter().any(|node| node.state == "problems") {
-                    let next = way_back(version, &api.context().name);
+                } else if left.iter().any(|node| node.state == "problems")
+                    && (!is_older || progressing.is_empty())
+                {
+                    let next = if is_older {
+                        OLDER_FAILURE.to_owned()
+                    } else {
+                        way_back(version, &api.context().name)
+                    };
                     return Err(
                         WaitError::Problems { version, lines: lines.join("\n"), next }.into()
                     );
@@ -193,6 +206,21 @@ async fn wait(
             return Err(timeout_error);
         }
     }
+}
+
+/// Returns true if all that has failed on a node are charts that none of the `changed` paths belongs to.
+fn has_only_older_failures(node: &NodeConfigStatus, changed: &[&str]) -> bool {
+    let is_changed = |setting: &str| {
+        changed.iter().any(|path| {
+            path.strip_prefix(setting).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        })
+    };
+    let is_older = |chart: &ChartStatus| {
+        matches!(chart.state(), State::Stalled | State::RolledBack) && !is_changed(&chart.setting)
+    };
+    node.failures().all(|failure| {
+        node.charts.iter().any(|chart| chart.setting == failure.path && is_older(chart))
+    })
 }
 
 /// Shows a line for each chart that is progressing. Without any, one line stands for the nodes: they may be many.

@@ -108,6 +108,10 @@ impl Attempt<'_> {
             Step::Forgive => self.note(|notes| notes.failure = None).await?,
             Step::Upgrade => Box::pin(self.upgrade()).await?,
             Step::Rollback(number) => Box::pin(self.roll_back(number)).await?,
+            Step::Define => {
+                let workspace = self.release.workspace(Vec::new(), None).await?;
+                Box::pin(self.define(&workspace)).await?;
+            }
             Step::Prune => self.prune().await?,
             Step::Uninstall => Box::pin(self.uninstall()).await?,
         }
@@ -209,8 +213,7 @@ impl Attempt<'_> {
             .map_err(ChartProblem::Failed)?;
         let rendered = async {
             let workspace = self.release.workspace(vec![stand_in], None).await?;
-            workspace.fetch().await?;
-            definitions::apply(&mut self.release.live, &workspace.definitions().await?).await?;
+            self.define(&workspace).await?;
             Ok(workspace.render().await?)
         };
         let json = match Box::pin(rendered).await {
@@ -235,7 +238,6 @@ impl Attempt<'_> {
         let mut record = Record::deployed(&self.release.chart.name, number, json)
             .map_err(ChartProblem::Failed)?;
         record.labels.extend(self.labels());
-        self.note(|notes| *notes = Notes::default()).await?;
         self.release.store.write_record(&record).await?;
         info!(chart = self.release.chart.setting, "verified the record of a chart");
         Ok(None)
@@ -284,22 +286,35 @@ impl Attempt<'_> {
         self.release.workspace(records, Some(guard)).await
     }
 
+    /// Fetches the chart, and applies its `crds/`.
+    async fn define(&mut self, workspace: &Workspace) -> Result<(), ChartProblem> {
+        workspace.fetch().await?;
+        let objects = workspace.definitions().await?;
+        let mut guard =
+            Guard::new(&mut self.release.live.client, self.release.ledger.consent.clone());
+        let has_any = !objects.is_empty();
+        self.note(|notes| notes.defined_for = has_any.then(String::new)).await?;
+        definitions::apply(&mut self.release.live, &objects, &mut guard).await?;
+        let digest = self.wish.digest.clone().filter(|_| has_any);
+        let done = |notes: &mut Notes| {
+            notes.defined_for = digest;
+            notes.kept = guard.kept;
+        };
+        Ok(self.note(done).await?)
+    }
+
     async fn upgrade(&mut self) -> Result<(), ChartProblem> {
         let before = self.release.ledger.own.last().map(|last| last.number);
         let workspace = self.workspace(self.release.ledger.consent.clone()).await?;
-        workspace.fetch().await?;
-        definitions::apply(&mut self.release.live, &workspace.definitions().await?).await?;
+        self.define(&workspace).await?;
         let Err(problem) = workspace.upgrade(&self.labels()).await else {
             info!(chart = self.release.chart.setting, "installed a chart");
             let kept = workspace.kept().await;
             let is_first = before.is_none();
             let done = |notes: &mut Notes| {
-                *notes = Notes {
-                    is_dirty: false,
-                    kept,
-                    good: notes.good.filter(|_| !is_first),
-                    ..notes.clone()
-                };
+                notes.is_dirty = false;
+                notes.kept.extend(kept);
+                notes.good.take_if(|_| is_first);
             };
             return Ok(self.note(done).await?);
         };
@@ -421,7 +436,10 @@ impl Attempt<'_> {
             };
             return Ok(self.note(done).await.map(|()| None)?);
         };
-        let cause = reason::without(&delay.cause, &inputs.secrets);
+        let mut cause = reason::without(&delay.cause, &inputs.secrets);
+        if cause.contains("REDACTED") {
+            cause = format!("{cause} (`kubectl get events -n {}` has the values)", chart.namespace);
+        }
         let reason =
             if cause.is_empty() { delay.subject } else { format!("{}: {cause}", delay.subject) };
         match (ledger.notes.failure.is_some(), delay.is_stuck) {

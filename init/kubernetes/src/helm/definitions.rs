@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use muster_kubernetes_objects::{Condition, Definition, DefinitionVersion, Metadata};
+use muster_kubernetes_objects::{Condition, Definition, Metadata};
 use muster_types::kubernetes::HelmChart;
-use serde::Deserialize as _;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::diff::{self, FieldChange};
+use super::diff::FieldChange;
+use super::guard::{self, Guard, Loss};
 use super::ledger::{DIGEST_LABEL, short_digest};
 use super::live::{Live, NAME_ANNOTATION, NAMESPACE_ANNOTATION, is_owner};
 use super::objects::{ChartObject, DEFINITION};
 use super::report::ChartProblem;
+use super::schemas;
 use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 
 /// Time in which the API must serve a new kind, as for Helm.
@@ -39,7 +41,7 @@ async fn change(live: &mut Live<'_>, object: &ChartObject) -> Result<Option<Chan
         return Ok(None);
     }
     let before: Value = live.client.get(&path).await?;
-    let body = with_stored_versions(&object.json, &before)
+    let body = schemas::with_stored_versions(&object.json, &before)
         .map_or_else(|| object.text.clone(), |json| json.to_string());
     Ok(Some(Change { path, body, before: Some(before) }))
 }
@@ -52,65 +54,40 @@ fn follows(chart: &HelmChart, present: &Metadata, digest: &str) -> bool {
     applied != digest && !is_of_other
 }
 
-/// Adds the versions that the new definition lacks and in which objects may be stored. The API refuses their removal,
-/// which would block every way back to an older chart. Returns `None` if there are none.
-fn with_stored_versions(new: &Value, present: &Value) -> Option<Value> {
-    let mut versions = Definition::deserialize(new).ok()?.spec.versions;
-    let Definition { spec, status, .. } = Definition::deserialize(present).ok()?;
-    let is_needed = |old: &DefinitionVersion| {
-        status.stored_versions.contains(&old.name)
-            && versions.iter().all(|new| new.name != old.name)
-    };
-    let needed: Vec<_> = spec.versions.into_iter().filter(is_needed).collect();
-    if needed.is_empty() || versions.is_empty() {
-        return None;
-    }
-    for mut version in needed {
-        version.other_fields.insert("storage".to_owned(), false.into());
-        versions.push(version);
-    }
-    let mut merged = new.clone();
-    merged["spec"]["versions"] = json!(versions);
-    Some(merged)
-}
-
 /// Returns `None` for an object that stays as it is.
 pub(super) async fn preview(
     live: &mut Live<'_>,
     object: &ChartObject,
 ) -> Result<Option<Effect>, ChartProblem> {
-    let Some(Change { path, body, before }) = change(live, object).await? else { return Ok(None) };
+    let Some(Change { before, .. }) = change(live, object).await? else { return Ok(None) };
     let Some(before) = before else { return Ok(Some(Effect::Create)) };
-    let after = live
-        .client
-        .send(WriteVerb::TryAsHelm, &path, &body)
-        .await
-        .map_err(|error| named(object, error))?;
-    let mut fields = diff::fields(&before, &after);
-    let is_own = |path: &str| {
-        ["spec", "metadata.labels", "metadata.annotations"].iter().any(|own| path.starts_with(own))
-    };
-    fields.retain(|field| is_own(&field.path));
-    Ok((!fields.is_empty()).then_some(Effect::Change(fields)))
+    let after = schemas::with_stored_versions(&object.json, &before);
+    let fields = schemas::changed_fields(&before, after.as_ref().unwrap_or(&object.json));
+    let loss = guard::of_definition(&mut live.client, &before, &object.json).await?;
+    Ok((!fields.is_empty() || object.name.kind != DEFINITION)
+        .then_some(Effect::Change(fields, loss)))
 }
 
 pub(super) enum Effect {
     Create,
-    Change(Vec<FieldChange>),
+    Change(Vec<FieldChange>, Option<Loss>),
 }
 
 /// Applies the objects, and waits until the API serves their kinds.
 pub(super) async fn apply(
     live: &mut Live<'_>,
     objects: &[ChartObject],
+    guard: &mut Guard,
 ) -> Result<(), ChartProblem> {
     let mut applied = Vec::new();
     for object in objects {
-        if let Some(Change { path, body, .. }) = change(live, object).await? {
-            let sent = live
-                .client
-                .send::<serde::de::IgnoredAny>(WriteVerb::ApplyAsHelm, &path, &body)
-                .await;
+        if let Some(Change { path, body, before }) = change(live, object).await? {
+            if let Some(before) = before
+                && !guard.allows_definition(&before, &object.json).await?
+            {
+                continue;
+            }
+            let sent = live.client.send::<IgnoredAny>(WriteVerb::ApplyAsHelm, &path, &body).await;
             sent.map_err(|error| named(object, error))?;
             applied.push((path, object));
         }
@@ -177,21 +154,5 @@ fn named(object: &ChartObject, error: ApiError) -> ChartProblem {
             ChartProblem::Failed(format!("cannot apply the {}: {why}", object.name))
         }
         waits @ ChartProblem::Waits(_) => waits,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_version_stays_only_while_objects_may_be_stored_in_it() {
-        let version = |name: &str, is_stored: bool| json!({"name": name, "storage": is_stored, "schema": {"a": 1}});
-        let older = json!({"spec": {"versions": [version("v1", true)]}});
-        let versions = [version("v1", false), version("v2", true), version("v3", false)];
-        let present = |stored: &[&str]| json!({"spec": {"versions": versions}, "status": {"storedVersions": stored}});
-        let merged = with_stored_versions(&older, &present(&["v1", "v2"])).unwrap();
-        assert_eq!(merged["spec"]["versions"], json!([version("v1", true), version("v2", false)]));
-        assert_eq!(with_stored_versions(&older, &present(&["v1"])), None);
     }
 }

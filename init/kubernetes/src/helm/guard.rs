@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use hyper::StatusCode;
 use muster_kubernetes_objects::{AnyObject, Metadata, TypedObject, Workload};
+use serde_json::Value;
 
 use super::objects::{DEFINITION, name_of};
-use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
+use super::schemas;
+use crate::api::{ApiError, KubernetesApiClient, WriteVerb, parse};
 use crate::manifests::KEPT_KINDS;
 
 /// Something with data.
@@ -19,7 +21,7 @@ pub struct Loss {
 
 /// Holds back what loses data without consent.
 pub(super) struct Guard {
-    client: KubernetesApiClient,
+    pub(super) client: KubernetesApiClient,
     consent: BTreeSet<String>,
     /// The descriptions of all that was held back.
     pub(super) kept: BTreeSet<String>,
@@ -34,10 +36,24 @@ impl Guard {
     pub(super) async fn allows_deletion(&mut self, path: &str) -> Result<bool, ApiError> {
         let Some(object) = self.client.find(path).await? else { return Ok(true) };
         let losses = of_deletion(&mut self.client, &object).await?;
+        Ok(self.allows(losses))
+    }
+
+    /// Returns true if a CRD may get this form.
+    pub(super) async fn allows_definition(
+        &mut self,
+        present: &Value,
+        new: &Value,
+    ) -> Result<bool, ApiError> {
+        let loss = of_definition(&mut self.client, present, new).await?;
+        Ok(self.allows(loss.into_iter().collect()))
+    }
+
+    fn allows(&mut self, losses: Vec<Loss>) -> bool {
         let refused = self.refused(losses);
         let is_allowed = refused.is_empty();
         self.kept.extend(refused);
-        Ok(is_allowed)
+        is_allowed
     }
 
     /// Returns what the `StatefulSet` at this path would lose without consent.
@@ -89,6 +105,33 @@ pub(super) async fn of_deletion(
     let is_owned =
         |claim: &Metadata| claim.owner_references.iter().any(|owner| owners.contains(&owner.uid));
     claims(client, &metadata.namespace, is_owned).await
+}
+
+/// Returns the fields that the objects of a kind lose if its CRD gets this form, as on the way back to an older chart.
+pub(super) async fn of_definition(
+    client: &mut KubernetesApiClient,
+    present: &Value,
+    new: &Value,
+) -> Result<Option<Loss>, ApiError> {
+    let Some(narrowing) = schemas::narrowing(present, new) else { return Ok(None) };
+    let mut first = None;
+    let look = |object: Value| {
+        if first.is_none() {
+            first = narrowing.dropped_field(&object).zip(parse::<TypedObject>(&object));
+        }
+    };
+    let listed = client.list(&narrowing.collection, look).await;
+    let metadata = parse::<AnyObject>(present).unwrap_or_default().metadata;
+    let example = match (first, listed) {
+        (Some((field, object)), _) => format!("such as {field} of the {}", name_of(&object)),
+        // The webhook that converts them may be what has failed.
+        (None, Err(ApiError::Refused { status, .. })) => {
+            format!("from objects that cannot be listed ({status})")
+        }
+        (None, listed) => return listed.map(|()| None),
+    };
+    let description = format!("the fields that the CRD {} no longer has, {example}", metadata.name);
+    Ok(Some(Loss { description, uid: format!("{}/fields", metadata.uid) }))
 }
 
 /// Returns the claims that Kubernetes deletes once this `StatefulSet` is applied. A dry run gives the whole set: a field

@@ -61,6 +61,8 @@ pub(super) struct Notes {
     pub(super) is_dirty: bool,
     /// Objects of revisions that Helm does not compare with. They are deleted after the next run, unless the chart has them.
     pub(super) leftovers: BTreeSet<ObjectName>,
+    /// The digest of the entry whose `crds/` were applied last; empty while that is under way.
+    pub(super) defined_for: Option<String>,
     /// What the last run has not deleted, because nobody had agreed.
     pub(super) kept: BTreeSet<String>,
 }
@@ -82,6 +84,13 @@ pub(super) struct Consent {
     /// The entry that it was given for; `None` for an uninstall.
     pub(super) digest: Option<String>,
     pub(super) uids: BTreeSet<String>,
+}
+
+impl Notes {
+    /// A failed upgrade leaves its CRDs, also when Helm need not run for the entry after it.
+    pub(super) fn has_other_definitions(&self, digest: &str) -> bool {
+        self.defined_for.as_ref().is_some_and(|other| other != digest)
+    }
 }
 
 impl Revision {
@@ -161,6 +170,7 @@ mod tests {
                 good: Some(1),
                 failure: Some(failure),
                 is_dirty: true,
+                defined_for: Some("a".into()),
                 leftovers: [name.clone()].into(),
                 kept: ["a".into()].into(),
             },

@@ -20,6 +20,7 @@ mod reason;
 mod record;
 mod release;
 mod report;
+mod schemas;
 mod step;
 mod store;
 

@@ -13,8 +13,8 @@ use super::diff::{self, FieldChange};
 use super::guard::{self, Loss};
 use super::inputs::{ChartInputs, Helm};
 use super::ledger::{self, Revision};
-use super::live::is_kept_by_chart;
-use super::objects::{self, ChartObject};
+use super::live::{Live, is_kept_by_chart};
+use super::objects::{self, ChartObject, DEFINITION};
 use super::process::Workspace;
 use super::reason::{ErrorKind, HelmError};
 use super::record::{self, Record, Release};
@@ -111,6 +111,26 @@ async fn in_time<T>(
     timeout_at(scope.deadline, Box::pin(work)).await.map_err(late)?
 }
 
+/// Returns what is lost when this object of the templates is applied.
+async fn losses_of_change(
+    live: &mut Live<'_>,
+    object: &ChartObject,
+) -> Result<Vec<Loss>, ChartProblem> {
+    let Some(path) = live.path(&object.name).await? else { return Ok(Vec::new()) };
+    let client = &mut live.client;
+    match object.name.kind.as_str() {
+        "StatefulSet" => Ok(guard::of_scaling(client, &path, &object.text).await?),
+        DEFINITION => match client.find(&path).await? {
+            Some(present) => Ok(guard::of_definition(client, &present, &object.json)
+                .await?
+                .into_iter()
+                .collect()),
+            None => Ok(Vec::new()),
+        },
+        _ => Ok(Vec::new()),
+    }
+}
+
 impl<'a> Draft<'a> {
     fn new(release: ReleaseView<'a>) -> Self {
         Self {
@@ -167,7 +187,8 @@ impl<'a> Draft<'a> {
         let is_deployed = |last: Option<&Revision>| last.is_some_and(|last| last.deploys(&digest));
         let is_at_rest = is_deployed(ledger.own.last())
             && is_deployed(ledger.public.last())
-            && !ledger.notes.is_dirty;
+            && !ledger.notes.is_dirty
+            && !ledger.notes.has_other_definitions(&digest);
         self.is_over = is_at_rest || scope.only_losses && ledger.installed().is_none();
         if self.is_over {
             return Ok(());
@@ -284,7 +305,8 @@ impl<'a> Draft<'a> {
                 Some(Effect::Create) => {
                     add(live.identity(&object.name).await?, Action::Create, Vec::new());
                 }
-                Some(Effect::Change(fields)) => {
+                Some(Effect::Change(fields, loss)) => {
+                    losses.extend(loss);
                     add(live.identity(&object.name).await?, Action::Change, fields);
                 }
                 None => {}
@@ -296,12 +318,12 @@ impl<'a> Draft<'a> {
         }
         for object in self.rendered.iter().filter(|object| !object.is_hook()) {
             let name = live.identity(&object.name).await?;
-            if name.kind == "StatefulSet"
-                && let Some(path) = live.path(&object.name).await?
+            let fields = before.get(&name).map(|old| diff::fields(old, &object.json));
+            if fields.as_ref().is_none_or(|fields| !fields.is_empty()) || name.kind == "StatefulSet"
             {
-                losses.extend(guard::of_scaling(&mut live.client, &path, &object.text).await?);
+                losses.extend(losses_of_change(live, object).await?);
             }
-            match before.get(&name).map(|old| diff::fields(old, &object.json)) {
+            match fields {
                 None => add(name, Action::Create, Vec::new()),
                 Some(fields) if fields.is_empty() => {}
                 Some(fields) => add(name, Action::Change, fields),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER};
 use http_body_util::{BodyExt as _, Either, Full, Limited};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -29,6 +29,7 @@ use tracing::{debug, warn};
 
 use super::guard::Guard;
 use super::history::{Call, History, RecordPaths};
+use super::schemas;
 use crate::api::{ApiError, Relay};
 use crate::spec::{API_SERVER_NAME, KeyFile, SpecReceiver};
 
@@ -163,7 +164,7 @@ impl Handler {
         }
         head.headers.remove(HOST);
         let body = Limited::new(body, MAX_BODY).collect().await;
-        let body =
+        let mut body =
             body.map_err(|error| refused(StatusCode::BAD_REQUEST, error.to_string()))?.to_bytes();
         let is_dry =
             head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dryRun=All"));
@@ -178,15 +179,14 @@ impl Handler {
         }
         let path = head.uri.path().to_owned();
         if let Some(guard) = self.guard.as_ref().filter(|_| !is_read) {
-            if head.method != Method::DELETE {
-                check_scaling(guard, &path, &body).await?;
-            } else if !self.created.lock().await.contains(&path)
-                && !guard.lock().await.allows_deletion(&path).await?
-            {
-                return Ok(reply(
-                    StatusCode::OK,
-                    &json!({"apiVersion": "v1", "kind": "Status", "status": "Success"}),
-                ));
+            let is_own = self.created.lock().await.contains(&path);
+            match inspect(&mut *guard.lock().await, &head.method, &path, &body, is_own).await? {
+                Verdict::Pass => {}
+                Verdict::Answer(object) => return Ok(reply(StatusCode::OK, &object)),
+                Verdict::Replace(object) => {
+                    head.headers.remove(CONTENT_LENGTH);
+                    body = object.to_string().into();
+                }
             }
         }
         let answer = self.relay.send(&Request::from_parts(head, Full::new(body))).await?;
@@ -197,23 +197,52 @@ impl Handler {
     }
 }
 
-/// Refuses a `StatefulSet` with which Kubernetes would delete claims. Helm sends the whole object.
-async fn check_scaling(guard: &Mutex<Guard>, path: &str, body: &[u8]) -> Result<(), ApiError> {
-    let is_set = matches!(
-        path.split('/').collect::<Vec<_>>()[..],
-        ["", "apis", "apps", "v1", "namespaces", _, "statefulsets", _]
-    );
-    if !is_set {
-        return Ok(());
+/// What becomes of a change.
+enum Verdict {
+    Pass,
+    /// It is not made, and Helm gets this answer.
+    Answer(Value),
+    /// It is made with this body.
+    Replace(Value),
+}
+
+/// Helm applies whole objects, as JSON. `is_own`: this Helm has created the object.
+async fn inspect(
+    guard: &mut Guard,
+    method: &Method,
+    path: &str,
+    body: &[u8],
+    is_own: bool,
+) -> Result<Verdict, ApiError> {
+    match path.split('/').collect::<Vec<_>>()[1..] {
+        _ if method == Method::DELETE => {
+            let is_allowed = is_own || guard.allows_deletion(path).await?;
+            let done = json!({"apiVersion": "v1", "kind": "Status", "status": "Success"});
+            Ok(if is_allowed { Verdict::Pass } else { Verdict::Answer(done) })
+        }
+        ["apis", "apps", "v1", "namespaces", _, "statefulsets", _] => {
+            let losses = guard.refused_scaling(path, &String::from_utf8_lossy(body)).await?;
+            let why = format!("nobody has agreed to remove {}", losses.join("; "));
+            if losses.is_empty() {
+                Ok(Verdict::Pass)
+            } else {
+                Err(refused(StatusCode::FORBIDDEN, why))
+            }
+        }
+        ["apis", "apiextensions.k8s.io", "v1", "customresourcedefinitions", _] => {
+            let Some(present) = guard.client.find::<Value>(path).await? else {
+                return Ok(Verdict::Pass);
+            };
+            let new = serde_json::from_slice(body)
+                .map_err(|error| refused(StatusCode::BAD_REQUEST, error.to_string()))?;
+            if !guard.allows_definition(&present, &new).await? {
+                return Ok(Verdict::Answer(present));
+            }
+            Ok(schemas::with_stored_versions(&new, &present)
+                .map_or(Verdict::Pass, Verdict::Replace))
+        }
+        _ => Ok(Verdict::Pass),
     }
-    let losses = guard.lock().await.refused_scaling(path, &String::from_utf8_lossy(body)).await?;
-    if losses.is_empty() {
-        return Ok(());
-    }
-    Err(refused(
-        StatusCode::FORBIDDEN,
-        format!("nobody has agreed to remove {}", losses.join("; ")),
-    ))
 }
 
 fn refused(status: StatusCode, message: String) -> ApiError {

@@ -47,6 +47,8 @@ pub(super) enum Step {
     Upgrade,
     Rollback(u32),
     Prune,
+    /// Applies only the files of `crds/`.
+    Define,
     /// Looks at the workloads of this revision.
     Await(u32),
     Uninstall,
@@ -145,6 +147,7 @@ fn with_own_records(ledger: &Ledger, wish: &Wish, digest: &str, last: &Revision)
     };
     match (is_in_place, notes.failure.is_some()) {
         (true, _) if !notes.leftovers.is_empty() => Step::Prune,
+        (true, false) if notes.has_other_definitions(digest) => Step::Define,
         (true, _) if notes.good != Some(last.number) => Step::Await(last.number),
         (_, true) => Step::Hold,
         (true, false) => Step::Rest,
