@@ -11,6 +11,7 @@ pub(crate) mod health;
 pub(crate) mod node_calls;
 mod node_files;
 pub(crate) mod node_status;
+pub(crate) mod object_status;
 pub(crate) mod releases;
 mod removal;
 pub(crate) mod roles;

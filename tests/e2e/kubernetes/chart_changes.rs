@@ -140,7 +140,7 @@ fn the_claims_of_a_stateful_set_go_only_with_consent(app: &App) -> Result<()> {
     app.kubectl.until(replicas, "3")?;
     let row = eventually("the end of the trial", || {
         let row = app.until_state("stalled")?;
-        ensure!(row["detail"].to_string().contains("data-sets-2"), "{row}");
+        ensure!(row["detail"].to_string().contains("sets/data-sets-"), "{row}");
         Ok(row)
     })?;
     ensure!(app.kubectl.run(replicas)?.success()? == "3", "{row}");

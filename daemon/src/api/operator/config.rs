@@ -16,6 +16,7 @@ use crate::config::agreed;
 use crate::operations::config::node_checks::file_messages;
 use crate::operations::config::{DryRun, parse};
 use crate::operations::node_status::config_status_of;
+use crate::operations::object_status::recorded_status;
 
 impl OperatorContext {
     pub(super) async fn get_config(
@@ -137,7 +138,7 @@ impl OperatorContext {
             version: state.config_version().0,
             trial: trial(&state, self.group.deadline_time()),
             nodes: nodes.into_iter().map(config_status_of).collect(),
-            object: crate::self_management::gitops::recorded_status(&state),
+            object: recorded_status(&state),
         })
     }
 }

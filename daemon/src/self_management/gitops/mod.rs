@@ -23,7 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use self::reading::{ObjectReader, Reading};
-pub(crate) use self::status::recorded_status;
 use self::step::{Situation, Step};
 use crate::config::agreed;
 use crate::controller::{Controller, UNTIL_CHANGED};

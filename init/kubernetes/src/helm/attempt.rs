@@ -112,6 +112,7 @@ impl Attempt<'_> {
                 let workspace = self.release.workspace(Vec::new(), None).await?;
                 Box::pin(self.define(&workspace)).await?;
             }
+            Step::EndConsent => self.release.store.delete_consent().await?,
             Step::Prune => self.prune().await?,
             Step::Uninstall => Box::pin(self.uninstall()).await?,
         }

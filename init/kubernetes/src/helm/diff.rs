@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn only_the_fields_that_differ_are_named() {
         let before =
-            "{a: 1, b: {c: 1}, env: [{name: x, value: 1}, {name: y}], args: [p, q], same: [1]}";
+            "{a: 1, b: {c: 1}, env: [{name: x, value: 1}, {name: z}], args: [p, q], same: [1]}";
         let after =
             "{a: 2, d: {e: 1}, env: [{name: w}, {name: x, value: 2}], args: [p], same: [1]}";
         let changes = of_values(before, after).unwrap();

@@ -207,8 +207,7 @@ mod tests {
             (None, "data-db-1", true),
         ] {
             let spec = json!({"replicas": replicas, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
-            let set =
-                crate::api::parse(&json!({"metadata": {"name": "db"}, "spec": spec})).unwrap();
+            let set = parse(&json!({"metadata": {"name": "db"}, "spec": spec})).unwrap();
             assert_eq!(is_scaled_away(&set, claim), expected, "{claim}");
         }
     }

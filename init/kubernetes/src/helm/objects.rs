@@ -136,11 +136,11 @@ mod tests {
     #[test]
     fn a_manifest_is_read_with_all_that_helm_accepts() {
         let manifest = "---\n# Source: a\n--- # empty\n\n---\r\nkind: A\r\nmetadata: {name: a, labels: {b: 1, b: 2}}\r\n\
-                        ---\nkind: List\nitems:\n- {kind: B, metadata: {name: b, namespace: n}}\n\
+                        ---\nkind: List\nitems:\n- {kind: B, metadata: {name: b, namespace: ns}}\n\
                         ---\nkind: C\nmetadata:\n  name: c\ndata:\n  a: [\n  1, .inf, =\n  ]\n  b: |\n    ---\n    text\n";
         let objects = parse(manifest).unwrap();
         let names: Vec<_> = objects.iter().map(|object| object.name.to_string()).collect();
-        assert_eq!(names, ["A a", "B n/b", "C c"]);
+        assert_eq!(names, ["A a", "B ns/b", "C c"]);
         assert_eq!(objects[2].json["data"]["b"], "---\ntext\n");
         assert!(!parse("a: 'hunter2\nb: [").err().unwrap().contains("hunter2"));
     }

@@ -10,6 +10,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use data_encoding::BASE64;
+use muster_types::error::chain;
 use muster_types::kubernetes::{ChartSource, HELM_USER, HelmChart};
 use muster_units::supervisor::{Privileges, kill_with_parent};
 use serde_json::json;
@@ -285,7 +286,7 @@ fn remove(directory: &Path) {
     if let Err(error) = fs::remove_dir_all(directory)
         && error.kind() != io::ErrorKind::NotFound
     {
-        warn!(%error, "cannot delete the files of Helm");
+        warn!(error = chain(&error), "cannot delete the files of Helm");
     }
 }
 

@@ -17,6 +17,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use muster_types::error::chain;
 use rustls::ServerConfig;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -122,13 +123,15 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, handler: Arc<Handler>) {
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
-            Err(error) => return warn!(%error, "cannot accept a connection of Helm"),
+            Err(error) => {
+                return warn!(error = chain(&error), "cannot accept a connection of Helm");
+            }
         };
         while connections.try_join_next().is_some() {}
         let served = serve_connection(stream, tls.clone(), Arc::clone(&handler));
         connections.spawn(async move {
             if let Err(error) = served.await {
-                debug!(%error, "a connection of Helm has ended");
+                debug!(error = chain(&*error), "a connection of Helm has ended");
             }
         });
     }

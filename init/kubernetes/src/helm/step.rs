@@ -49,6 +49,8 @@ pub(super) enum Step {
     Prune,
     /// Applies only the files of `crds/`.
     Define,
+    /// The change is made. Its consent must not cover a later return to the same entry.
+    EndConsent,
     /// Looks at the workloads of this revision.
     Await(u32),
     Uninstall,
@@ -91,8 +93,9 @@ pub(super) fn next_step(ledger: &Ledger, wish: &Wish) -> Step {
 fn without_release(ledger: &Ledger, wish: &Wish) -> Step {
     match wish.digest {
         _ if !ledger.own.is_empty() => Step::Recheck,
-        None if ledger.notes.leftovers.is_empty() => Step::Rest,
-        None => Step::Uninstall,
+        None if !ledger.notes.leftovers.is_empty() => Step::Uninstall,
+        None if !ledger.consent.is_empty() => Step::EndConsent,
+        None => Step::Rest,
         Some(_) if ledger.public.is_empty() => Step::Upgrade,
         Some(_) => Step::Forget,
     }
@@ -148,6 +151,7 @@ fn with_own_records(ledger: &Ledger, wish: &Wish, digest: &str, last: &Revision)
     match (is_in_place, notes.failure.is_some()) {
         (true, _) if !notes.leftovers.is_empty() => Step::Prune,
         (true, false) if notes.has_other_definitions(digest) => Step::Define,
+        (true, false) if !ledger.consent.is_empty() => Step::EndConsent,
         (true, _) if notes.good != Some(last.number) => Step::Await(last.number),
         (_, true) => Step::Hold,
         (true, false) => Step::Rest,
@@ -282,6 +286,19 @@ mod tests {
             next_step(&first, &Wish { rolls_back: Some(true), ..wish("b") }),
             Step::Await(1)
         );
+    }
+
+    /// The bug: the end of a trial dropped fields, with the consent of an earlier rollback to the same chart.
+    #[test]
+    fn a_consent_ends_with_its_change() {
+        for (own, wanted, expected) in [
+            ("deployed a 1", "a", Step::EndConsent),
+            ("deployed b 1", "a", Step::Upgrade),
+            ("", "", Step::EndConsent),
+        ] {
+            let ledger = Ledger { consent: ["uid".to_owned()].into(), ..ledger(own, "=") };
+            assert_eq!(next_step(&ledger, &wish(wanted)), expected);
+        }
     }
 
     #[test]

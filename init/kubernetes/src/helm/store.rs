@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use data_encoding::BASE64;
 use muster_kubernetes_objects::{Metadata, Secret};
 use muster_types::UnixMillis;
+use muster_types::error::chain;
 use muster_types::kubernetes::HelmChart;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -119,6 +120,10 @@ impl Store {
         self.write_own(NOTES, notes, None).await
     }
 
+    pub(super) async fn delete_consent(&mut self) -> Result<(), ApiError> {
+        self.client.delete(&self.own_path(CONSENT)).await
+    }
+
     pub(super) async fn own_record(&mut self, number: u32) -> Result<Record, ApiError> {
         let secret: Secret = self.client.get(&self.own_path(&format!("v{number}"))).await?;
         let summary = content(&secret.metadata);
@@ -212,7 +217,11 @@ fn revision(metadata: &Metadata, prefix: &str, now: UnixMillis) -> Option<Revisi
 
 fn content<T: DeserializeOwned + Default>(metadata: &Metadata) -> T {
     serde_json::from_str(metadata.annotation(CONTENT)).unwrap_or_else(|error| {
-        warn!(secret = metadata.name, %error, "ignoring damaged notes about a chart");
+        warn!(
+            secret = metadata.name,
+            error = chain(&error),
+            "ignoring damaged notes about a chart"
+        );
         T::default()
     })
 }

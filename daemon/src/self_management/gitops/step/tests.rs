@@ -9,6 +9,7 @@ use muster_state::{AuditActor, Command, MemberReport};
 use muster_types::FeatureLevel;
 
 use super::*;
+use crate::operations::object_status;
 use crate::operations::rollouts::request::RolloutRequest;
 use crate::self_management::gitops::status;
 
@@ -200,11 +201,14 @@ fn the_record_alone_gives_the_status_of_an_accepted_object() {
         let state = &cluster.replica.state;
         let written = status::of(state, &Ok(request.clone()), None);
         assert_eq!(written.reason, expected);
-        assert_eq!(status::recorded(state), (written.condition, written.reason, written.message));
+        assert_eq!(
+            object_status::recorded(state),
+            (written.condition, written.reason, written.message)
+        );
     };
     let (mut cluster, good, bad) = (Cluster::new(), request("good"), request("bad"));
     assert_eq!(status::recorded_status(&cluster.replica.state), None);
-    assert_eq!(status::recorded(&cluster.replica.state).1, "Pending");
+    assert_eq!(object_status::recorded(&cluster.replica.state).1, "Pending");
     cluster.run(Some(&good));
     check(&cluster, &good, "Progressing");
     cluster.try_out(&good);
