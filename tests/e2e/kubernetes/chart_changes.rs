@@ -20,6 +20,7 @@ fn a_change_is_rendered_first_and_loses_no_data_unasked() {
                 ("trial", an_expired_trial_keeps_its_claim),
                 ("sets", the_claims_of_a_stateful_set_go_only_with_consent),
                 ("kinds", definitions_follow_the_chart),
+                ("public", a_value_comes_from_a_file),
                 ("moved", a_moved_release_keeps_running),
             ],
         )
@@ -239,6 +240,25 @@ fn a_failed_upgrade_leaves_its_definitions_until_the_entry_returns(
     app.kubectl.until("get transport a -o name --ignore-not-found", "")?;
     app.until_state("deployed")?;
     app.kubectl.until("get route kinds -o jsonpath={.spec.tls}", "true")
+}
+
+fn a_value_comes_from_a_file(app: &App) -> Result<()> {
+    let file = app.cluster.operator.dir().join("password");
+    std::fs::write(&file, "no\n")?;
+    let entry = format!(
+        "{{namespace: public, chart: app, values: {{password: !file {}}}}}",
+        file.display()
+    );
+    app.cluster
+        .ctl(&[
+            "config",
+            "patch",
+            "--wait",
+            "-p",
+            &format!("cluster: {{helmCharts: {{public: {entry}}}}}"),
+        ])?
+        .success()?;
+    app.kubectl.until("get secret public -o go-template={{.data.password|base64decode}}", "no")
 }
 
 fn a_moved_release_keeps_running(app: &App) -> Result<()> {

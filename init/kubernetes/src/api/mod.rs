@@ -24,5 +24,5 @@ mod untyped;
 pub mod watch;
 pub(crate) mod workloads;
 
-pub(crate) use client::{Relay, parse};
 pub use client::{ApiError, KubernetesApiClient, WriteVerb};
+pub(crate) use client::{Relay, parse};

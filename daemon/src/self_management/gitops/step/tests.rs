@@ -207,7 +207,7 @@ fn the_record_alone_gives_the_status_of_an_accepted_object() {
         );
     };
     let (mut cluster, good, bad) = (Cluster::new(), request("good"), request("bad"));
-    assert_eq!(status::recorded_status(&cluster.replica.state), None);
+    assert_eq!(object_status::recorded_status(&cluster.replica.state), None);
     assert_eq!(object_status::recorded(&cluster.replica.state).1, "Pending");
     cluster.run(Some(&good));
     check(&cluster, &good, "Progressing");
