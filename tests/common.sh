@@ -102,6 +102,16 @@ prepare_coredns() (
     install -D "$work/bin/coredns" target/coredns/coredns
 )
 
+# For tests/e2e/disk/rollback/guest.sh. The kernel is only unpacked, because installing it would change how this machine boots.
+prepare_guest() (
+  deploy/prerequisites.sh qemu-system-x86 qemu-utils busybox-static kmod binutils
+  [[ ! -d target/guest-kernel ]] || exit 0
+  rm -rf target/guest-kernel.new
+  unpack_packages bookworm target/guest-kernel.new '?reverse-depends(?exact-name(linux-image-cloud-amd64))'
+  depmod -b target/guest-kernel.new "$(ls target/guest-kernel.new/lib/modules)"
+  mv target/guest-kernel.new target/guest-kernel
+)
+
 prepare_dns_clients() { deploy/prerequisites.sh nginx-light haproxy; }
 
 prepare_kubernetes_clients() { deploy/prerequisites.sh apache2-utils bind9-dnsutils docker-registry; }

@@ -52,11 +52,15 @@ part_damage() {
 }
 
 part_schedules() {
-  check "seeded fault schedules: $seeds" in_batches MUSTER_SEEDS "$seeds" schedules::under_any_faults
+  check "seeded fault schedules: $seeds" in_batches MUSTER_SEEDS "$seeds" group schedules::under_any_faults
+}
+
+part_restores() {
+  check "restored disks: $seeds" in_batches MUSTER_SEEDS "$seeds" disk rollback::seeded::no_write_
 }
 
 part_rollouts() {
-  check "rollouts with a fault in each: $rollouts" in_batches MUSTER_ROLLOUTS "1..$rollouts" rollout_faults::
+  check "rollouts with a fault in each: $rollouts" in_batches MUSTER_ROLLOUTS "1..$rollouts" group rollout_faults::
 }
 
 part_kubernetes() {
@@ -110,11 +114,11 @@ part_rounds() {
   done
 }
 
-# Runs a test with a variable set to each batch of 12 seeds of FIRST..LAST. A cluster mostly waits, so four run at a time.
+# Runs a test for each batch of 12 seeds: the variable, FIRST..LAST, the binary, the test. A cluster mostly waits, so four run at a time.
 in_batches() {
   local first last=${2#*..}
   for first in $(seq "${2%..*}" 12 "$last"); do echo "$first..$((first + 11 < last ? first + 11 : last))"; done |
-    in_memory timeout 10h xargs -P 4 -I {} env "$1={}" "${tests[@]}" --test group "$3" -- --nocapture
+    in_memory timeout 10h xargs -P 4 -I {} env "$1={}" "${tests[@]}" --test "$3" "$4" -- --nocapture
 }
 
 # Runs a command. A failure is reported at the end, after the other parts.

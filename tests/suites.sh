@@ -37,6 +37,7 @@ tests headlines serial 'lab kubernetes s3 age' 'a selection: failover, a chart, 
   "$(e2e kubernetes charts::a_directory_)" \
   "$(e2e kubernetes gitops::a_cluster_follows_)" \
   "$(e2e etcd bucket::snapshots_reach_)"
+tests memory-snapshot serial 'lab guest' 'a voter in QEMU resumes from a snapshot with its memory' "$(e2e disk rollback::memory::)"
 script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
 script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory deploy/demo.sh --upgrade --check'
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
@@ -73,7 +74,7 @@ os_part arm64 'on arm64: an installation from the ISO, and an upgrade'
 script docker serial 'binaries' 'local clusters in Docker: bad input, interruptions, network' tests/docker.sh
 tests smoke shared 'lab' 'a selection: bootstrap and joins' "$(e2e formation birth::)" "$(e2e formation joins::)"
 tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, one node at a time, no lost write, upgrades' \
-  "$(e2e formation second_cluster::)" \
+  "$(e2e formation second_cluster::)" "$(e2e formation giving_way::six_machines_)" \
   "$(e2e formation birth_faults::split::)" \
   "$(e2e formation birth_faults::partitions::a_partition_in_which_no_side_)" \
   "$(e2e group rollouts::all_nodes_are_restarted_one_at_a_time_)" \
@@ -82,6 +83,9 @@ tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, o
   "$(e2e group one_lock::)" \
   "$(e2e group schedules::under_any_faults_)" \
   "$(e2e disk power_cut_cluster::)" \
+  "$(e2e disk rollback::minority::a_restored_voter_)" \
+  "$(e2e disk rollback::majority::of_three_images_)" \
+  "$(e2e disk rollback::forks::an_operator_keeps_the_newer_)" \
   "$(e2e group exactly_once::)" \
   "$(e2e group roles::a_standby_)" \
   "$(e2e group released::)" \
@@ -90,7 +94,7 @@ tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, o
 tests formation shared 'lab' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"
 tests group shared 'lab newer_etcd versions' 'partitions, clocks, rollouts, mixed versions' "$(e2e group)"
 tests etcd shared 'lab newer_etcd s3 age last_release' 'members, snapshots, restore, quorum loss' "$(e2e etcd) - $(e2e etcd large_member::)"
-tests disk shared 'lab' 'full, hung and damaged disks; power cuts' "$(e2e disk)"
+tests disk shared 'lab' 'full, hung, damaged and restored disks; power cuts' "$(e2e disk) - $(e2e disk rollback::memory::)"
 tests security shared 'lab scanners last_release' 'roles, audit, foreign peers, secrets' "$(e2e security) - $(e2e security floods::)"
 tests operating shared 'lab python_client monitoring host_runtime' 'configuration, metrics, releases, bad input, local clusters' "$(e2e operating)"
 script coverage last 'all_targets' 'every test is in a suite, and no filter is empty' check_coverage

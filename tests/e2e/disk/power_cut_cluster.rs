@@ -52,6 +52,6 @@ fn nothing_acknowledged_is_lost_if_all_machines_lose_power() {
         run::has_enough(&history).map_err(|few| anyhow!("too few operations to check: {few}"))?;
         let violations = invariants::check(&history);
         ensure!(violations.is_empty(), "{violations:?}");
-        Ok(())
+        cluster.ensure_nothing_was_repaired()
     });
 }

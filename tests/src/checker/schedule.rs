@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::rng::SplitMix64;
 
-mod rng;
+pub mod rng;
 
 /// Node that a fault hits. Nodes are numbered from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -2,10 +2,10 @@
 
 /// splitmix64 (Steele, Lea, Flood 2014).
 #[derive(Debug)]
-pub(super) struct SplitMix64(u64);
+pub struct SplitMix64(u64);
 
 impl SplitMix64 {
-    pub(super) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
@@ -18,22 +18,22 @@ impl SplitMix64 {
     }
 
     /// Returns a number in `low..=high`.
-    pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
+    pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low + 1)
     }
 
     /// Returns true in `part` of `whole` cases.
-    pub(super) fn chance(&mut self, part: u64, whole: u64) -> bool {
+    pub fn chance(&mut self, part: u64, whole: u64) -> bool {
         self.between(1, whole) <= part
     }
 
     /// Returns one of so many nodes.
-    pub(super) fn node(&mut self, nodes: u8) -> u8 {
+    pub fn node(&mut self, nodes: u8) -> u8 {
         u8::try_from(self.between(0, u64::from(nodes) - 1)).unwrap_or(0)
     }
 
     /// Returns all nodes in random order.
-    pub(super) fn shuffled(&mut self, nodes: u8) -> Vec<u8> {
+    pub fn shuffled(&mut self, nodes: u8) -> Vec<u8> {
         let mut order: Vec<u8> = (0..nodes).collect();
         for at in (1..order.len()).rev() {
             let other = usize::try_from(self.between(0, at as u64)).unwrap_or(0);
