@@ -94,6 +94,11 @@ impl EtcdDir {
         self.0.join("log")
     }
 
+    /// Returns true if an entry of this directory has the name of a generation's data.
+    pub fn is_data(name: &OsStr) -> bool {
+        generation_of(name).is_some() && Path::new(name).extension().is_none()
+    }
+
     fn record_path(&self, generation: EtcdGeneration) -> PathBuf {
         self.0.join(format!("g{generation}.started"))
     }

@@ -14,6 +14,12 @@ struct Line {
     error: String,
 }
 
+/// Returns true for the error with which etcd ends when its leader knows that it has stored entries that it lacks
+/// (`commitTo` in etcd's `raft/log.go`). etcd has no code for it.
+pub fn has_lost_entries(error: &str) -> bool {
+    error.contains("tocommit(") && error.contains("is out of range")
+}
+
 /// Returns the last error among these lines: the last entry of level error or worse, else the last
 /// line that is no log entry (a panic, a wrong flag).
 pub(super) fn last_error(lines: &[String]) -> Option<String> {

@@ -28,6 +28,7 @@ pub use binary::{
 pub use credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 pub use data_end::{DataEnd, DataEndError};
 pub use handle::{EtcdUnit, EtcdUnitError};
+pub use log_errors::has_lost_entries;
 pub use peer_relay::{EtcdPeerRoute, EtcdPeerRoutes, HistoryChecks};
 pub use spec::{EtcdSpec, EtcdTuning};
 pub use start_check::StartCheckError;
@@ -36,3 +37,4 @@ pub use status::{EtcdStatus, NAME};
 pub use task::{EtcdUnitTask, policy};
 pub use upgrade::{VersionError, check_version};
 pub use wal::WalError;
+pub use wal::entries::{LogComparison, LogEntries, LogTail};

@@ -11,12 +11,13 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use muster_backup::{
     BackupError, REVISION_STEP, copy_with_checksum, forget_cluster, raise_revision, read_revision,
 };
 use muster_files::{PRIVATE_MODE, PendingFile};
+use muster_types::UnixMillis;
 use muster_types::error::chain;
 use muster_types::etcd::EtcdPeer;
 use tracing::{info, warn};
@@ -101,7 +102,7 @@ pub(super) fn run(
     };
     let revision = match begun.and_then(|begun| begun.revision) {
         Some(revision) => revision,
-        None => read_revision(&database)? + REVISION_STEP,
+        None => (read_revision(&database)? + REVISION_STEP).max(clock_revision()),
     };
     write(Some(term), Some(revision))?;
     let end = DataEnd::read(dir, spec.generation, &record)?;
@@ -113,6 +114,13 @@ pub(super) fn run(
     raise_revision(&database, revision)?;
     info!(revision, "raised and compacted etcd's revision");
     Ok(write(None, None)?)
+}
+
+/// Returns the microseconds since 1970. A restored disk may lack an earlier raise, and no etcd writes that fast.
+fn clock_revision() -> i64 {
+    #[expect(clippy::disallowed_methods, reason = "a start check runs long after its spec was made")]
+    let now = SystemTime::now();
+    UnixMillis::from(now).as_millis().saturating_mul(1_000)
 }
 
 /// Saves a database as a snapshot, if that leaves as much space again.

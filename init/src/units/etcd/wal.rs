@@ -4,6 +4,7 @@
 //! The format is that of etcd's packages `wal` and `walpb`. A file is a sequence of frames:
 //! eight bytes of length, a record, padding. A record has the CRC-32C of all data up to its own.
 
+pub(super) mod entries;
 mod new_log;
 #[cfg(test)]
 pub(super) mod tests;
@@ -116,9 +117,7 @@ impl WalEnd {
     /// # Errors
     /// There is no log, or a record is damaged in a way that a power cut does not explain.
     pub(super) fn read(data: &Path) -> Result<Self, WalError> {
-        let directory = data.join("member/wal");
-        let found = last_file(&directory).map_err(|source| WalError { path: directory, source });
-        let (path, first_index) = found?;
+        let (path, first_index) = find_file(data, u64::MAX)?;
         let records = File::open(&path).and_then(|file| Records::read(BufReader::new(file)));
         let records = records.map_err(|source| WalError { path: path.clone(), source })?;
         // A new file has no entry yet, and a snapshot from the leader replaces entries.
@@ -168,17 +167,29 @@ impl WalEnd {
     }
 }
 
-/// Returns the last file, and the index of its first entry. A name is `SEQUENCE-INDEX.wal`, in hexadecimal.
-fn last_file(directory: &Path) -> io::Result<(PathBuf, u64)> {
-    let mut last = None;
+/// Returns the last file that begins at or before `index`, or else the first one, and the index of its first entry.
+fn find_file(data: &Path, index: u64) -> Result<(PathBuf, u64), WalError> {
+    let directory = data.join("member/wal");
+    let found = list_files(&directory).and_then(|files| {
+        let found = files.iter().rfind(|((_, first), _)| *first <= index).or_else(|| files.first());
+        let ((_, first), path) = found.ok_or(io::ErrorKind::NotFound)?;
+        Ok((path.clone(), *first))
+    });
+    found.map_err(|source| WalError { path: directory, source })
+}
+
+/// Returns the files in their order. A name is `SEQUENCE-INDEX.wal`, in hexadecimal.
+fn list_files(directory: &Path) -> io::Result<Vec<((u64, u64), PathBuf)>> {
+    let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
         let numbers = name.to_str().and_then(|name| name.strip_suffix(".wal")?.split_once('-'));
         let number = |text| u64::from_str_radix(text, 16).ok();
         let numbers = numbers.and_then(|(sequence, index)| number(sequence).zip(number(index)));
-        last = last.max(numbers.map(|numbers| (numbers, directory.join(&name))));
+        files.extend(numbers.map(|numbers| (numbers, directory.join(&name))));
     }
-    last.map(|((_, index), path)| (path, index)).ok_or_else(|| io::ErrorKind::NotFound.into())
+    files.sort();
+    Ok(files)
 }
 
 /// Encodes the records that follow one with this CRC, from their kinds and data.
@@ -202,7 +213,12 @@ fn frame(record: &Record) -> Vec<u8> {
 
 impl Records {
     /// Reads up to the end, or to a record that was not written completely.
-    fn read(mut file: impl Read) -> io::Result<Self> {
+    fn read(file: impl Read) -> io::Result<Self> {
+        Self::read_each(file, |_, _| {})
+    }
+
+    /// Like [`Self::read`]. Passes the kind and the data of each record to `visit`.
+    fn read_each(mut file: impl Read, mut visit: impl FnMut(i64, &[u8])) -> io::Result<Self> {
         let mut records = Self::default();
         loop {
             let offset = records.length;
@@ -218,15 +234,16 @@ impl Records {
             let bytes = if header == 0 { None } else { next(&mut file, length + padding)? };
             let Some(bytes) = bytes else { return Ok(records) };
             let record = usize::try_from(length).ok().and_then(|length| bytes.get(..length));
-            if record.and_then(|record| records.add(record)).is_none() {
+            let Some(record) = record.and_then(|record| records.add(record)) else {
                 return if is_torn(offset + WORD, &bytes) { Ok(records) } else { Err(damaged()) };
-            }
+            };
+            visit(record.kind, &record.data);
             records.length += WORD + length + padding;
         }
     }
 
-    /// Adds a record. `None` if it is invalid.
-    fn add(&mut self, record: &[u8]) -> Option<()> {
+    /// Adds a record, and returns it. `None` if it is invalid.
+    fn add(&mut self, record: &[u8]) -> Option<Record> {
         let Record { kind, crc, data } = Record::decode(record).ok()?;
         let is_first = kind == PREVIOUS_CRC && self.length == 0;
         if !is_first && crc != crc32c::crc32c_append(self.crc, &data) {
@@ -240,7 +257,7 @@ impl Records {
             _ => {}
         }
         self.crc = crc;
-        Some(())
+        Some(Record { kind, crc, data })
     }
 }
 

@@ -176,6 +176,15 @@ impl MemberClient {
         Ok(reply.kvs.into_iter().map(|found| (found.key, found.value)).collect())
     }
 
+    /// Reads the names of all keys, linearizably.
+    pub async fn keys(&self) -> Result<Vec<Vec<u8>>, EtcdCallError> {
+        let (key, range_end) = (vec![0], vec![0]);
+        let request = wire::RangeRequest { key, range_end, keys_only: true, ..Default::default() };
+        let mut kv = self.kv();
+        let reply = self.call("Range", self.deadlines.call, kv.range(request)).await?;
+        Ok(reply.kvs.into_iter().map(|found| found.key).collect())
+    }
+
     /// Writes one key; returns the revision.
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<i64, EtcdCallError> {
         let request = wire::PutRequest { key: key.to_vec(), value: value.to_vec() };
