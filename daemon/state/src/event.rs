@@ -47,6 +47,8 @@ pub enum ObservedEvent {
     Healing {
         report: String,
     },
+    /// It has data that the leader's history lacks.
+    NewerData,
 }
 
 impl ObservedEvent {
@@ -61,6 +63,7 @@ impl ObservedEvent {
                 | Self::NodeUp
                 | Self::LeaderElected
                 | Self::Healing { .. }
+                | Self::NewerData
                 | Self::PodsWithdrawn { .. }
                 | Self::PodsRestored { .. }
         )
@@ -78,6 +81,7 @@ impl ObservedEvent {
             Self::UnitExited { unit, reason } => ("unit-exited", unit, reason),
             Self::ConfigDrift { path } => ("config-drift", path, ""),
             Self::Healing { report } => ("healing", report, ""),
+            Self::NewerData => ("newer-data", "", ""),
             Self::Maintenance { request } => ("os-maintenance", request, ""),
             Self::PodsWithdrawn { pods } => ("pods-withdrawn", pods, ""),
             Self::PodsRestored { pods } => ("pods-restored", pods, ""),

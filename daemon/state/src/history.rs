@@ -2,9 +2,9 @@
 //! also apply to a snapshot. Histories differ only if disks were restored or have lost writes.
 
 use muster_messages::node::HistoryMark;
-use muster_types::{FeatureLevel, LogIndex, NodeId};
+use muster_types::{FeatureLevel, LogIndex, NodeId, UnixMillis};
 
-use super::ClusterState;
+use super::{ClusterState, Era};
 
 /// The level from which every node records the evictions of the audit log.
 const RECORDS_EVICTIONS: FeatureLevel = FeatureLevel(2);
@@ -20,12 +20,19 @@ impl ClusterState {
             audit_index: audited.map_or(0, |entry| entry.index.0),
             audit_time_ms: audited.map_or(0, |entry| entry.time.as_millis()),
             checkpoint_index: self.checkpoints.reported_index(node).0,
+            era_index: self.era().map_or(0, |era| era.index.0),
+            era_time_ms: self.era().map_or(0, |era| era.time.as_millis()),
         }
     }
 
     /// Returns the index of a command that `node` has applied and that this state must have, but lacks.
     /// `None` also if this state is behind the mark, or has no evidence any more.
     pub fn find_missing(&self, node: &NodeId, mark: &HistoryMark) -> Option<LogIndex> {
+        let time = UnixMillis::from_millis(mark.era_time_ms);
+        let era = Era { index: LogIndex(mark.era_index), time };
+        if mark.era_index != 0 && self.excludes_era(era, LogIndex(mark.index)) {
+            return Some(LogIndex(mark.index));
+        }
         if self.applied_index? < LogIndex(mark.index) {
             return None;
         }
@@ -37,8 +44,9 @@ impl ClusterState {
             return Some(audited);
         }
         // Only the node itself advances this one, however much the others write.
+        // A demotion deletes it, so it counts only where there are no eras.
         let checkpoint = LogIndex(mark.checkpoint_index);
         let went_back = self.checkpoints.reported_index(node) < checkpoint;
-        (went_back && self.member(node).is_some()).then_some(checkpoint)
+        (went_back && mark.era_index == 0 && self.require_control_plane(node).is_ok()).then_some(checkpoint)
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use muster_messages::OperatorMethod;
 use muster_types::{LogIndex, NodeId, Timeline};
+use serde::{Deserialize, Serialize};
 
 use super::command::RecoverCluster;
-use super::etcd::EtcdMemberPhase;
 use super::quorum::Voters;
 use super::{
     ApplyContext, AuditActor, ClusterState, CommandOutcome, CommandRefusal, RefusalKind, codec,
@@ -23,7 +23,7 @@ const MIN_LEADERLESS: Duration = Duration::from_secs(5);
 
 /// The last entry of a log. A log with a greater one has every committed entry of the other (Raft, section
 /// 5.4.1).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
     pub term: u64,
     /// openraft orders the leaders of one term by their ids. The default for etcd.
@@ -40,6 +40,10 @@ pub struct SurvivingNode {
     /// `None` if its etcd has no log, or one that cannot be read.
     pub etcd: Option<LogEnd>,
     pub etcd_serves: bool,
+    /// Its disk has gone back, so it votes in neither Raft nor etcd. Its logs may still be the newest.
+    pub went_back: bool,
+    /// The highest timeline that it has heard of.
+    pub timeline: Timeline,
 }
 
 /// A recovery that is needed and possible.
@@ -79,10 +83,12 @@ pub fn decide_recovery(
     if raft_source.is_none() && etcd_source.is_none() {
         return Ok(None);
     }
+    let heard = survivors.values().map(|survivor| survivor.timeline).max();
+    let timeline = state.next_timeline(heard.unwrap_or_default());
     let survivors: BTreeSet<_> = survivors.keys().copied().collect();
     let lost = state.control_plane_ids().difference(&survivors).copied().collect();
     let command =
-        RecoverCluster { timeline: state.timeline().next(), survivors, lost, etcd_source, by };
+        RecoverCluster { timeline, survivors, lost, etcd_source, by };
     state.check_recover(&command)?;
     Ok(Some(RecoveryPlan { command, raft_source }))
 }
@@ -94,7 +100,8 @@ fn raft_source(
 ) -> Result<Option<NodeId>, CommandRefusal> {
     let leaderless = survivors.values().map(|survivor| survivor.leaderless_for).min().flatten();
     let has_majority = |voters: &BTreeSet<NodeId>| {
-        let answers = voters.iter().map(|voter| (*voter, survivors.contains_key(voter)));
+        let is_sound = |voter| survivors.get(voter).is_some_and(|survivor| !survivor.went_back);
+        let answers = voters.iter().map(|voter| (*voter, is_sound(voter)));
         answers.collect::<Voters<_>>().has_quorum()
     };
     let not_now = |why: &str| Err(CommandRefusal::new(RefusalKind::NotNow, why));
@@ -142,7 +149,8 @@ fn etcd_source(
     // A learner counts as healthy without a majority too.
     let mut serving = survivors.iter().filter(|(_, survivor)| survivor.etcd_serves);
     let serves = serving.any(|(node, _)| plan.learner() != Some(node));
-    let has_majority = holders(plan.voters()).has_quorum();
+    let is_sound = |node: &NodeId| survivors.get(node).is_some_and(|survivor| !survivor.went_back);
+    let has_majority = plan.has_majority(|node| log(node).is_some() && is_sound(node));
     if (serves && raft_source.is_none())
         || (has_majority && (serves || holders(with_learner).has_quorum()))
     {
@@ -174,6 +182,12 @@ impl ClusterState {
         self.timeline
     }
 
+    /// Returns the timeline of the next recovery. A restored disk may lack recoveries of which a node has `heard`.
+    pub fn next_timeline(&self, heard: Timeline) -> Timeline {
+        let may_skip = self.feature_level() >= super::feature_level::ONE_HISTORY;
+        if may_skip { self.timeline.max(heard).next() } else { self.timeline.next() }
+    }
+
     /// Returns a digest of what [`decide_recovery`] takes from the log: the control plane, these voters of Raft,
     /// and the etcd plan.
     pub fn membership_digest(&self, voters: &[BTreeSet<NodeId>]) -> Vec<u8> {
@@ -195,11 +209,8 @@ impl ClusterState {
             ));
         }
         let RecoverCluster { timeline, survivors, lost, etcd_source, .. } = recover;
-        let votes = |node: &NodeId| {
-            let phase = self.etcd.node(node).map(|plan| plan.phase);
-            matches!(phase, Some(EtcdMemberPhase::Founding | EtcdMemberPhase::Voter { .. }))
-        };
-        let is_current = *timeline == self.timeline.next()
+        let votes = |node: &NodeId| self.etcd.node(node).is_some_and(|plan| plan.phase.has_vote());
+        let is_current = *timeline == self.next_timeline(Timeline(timeline.0.saturating_sub(1)))
             && !survivors.is_empty()
             && survivors.is_disjoint(lost)
             && self.control_plane_ids() == survivors | lost

@@ -240,6 +240,7 @@ impl ClusterState {
         let former = self.roles.demoted.remove(&node).map(|demotion| demotion.etcd_generation);
         self.roles.standbys.remove(&node);
         self.remove_key_holder(&node);
+        self.progress.forget(&node);
         if let Some(member) = self.members.get_mut(&node) {
             (member.role, member.feature_level) = (Role::ControlPlane, Some(feature_level));
             self.etcd.add_node_after(at, member, former);

@@ -1,6 +1,6 @@
 //! The cluster's state as the replicated state of the state machine.
 
-use muster_state::{ClusterState, CommandOutcome, TimestampedCommand};
+use muster_state::{ClusterState, Command, CommandOutcome, TimestampedCommand};
 use muster_types::{FeatureLevel, LogIndex};
 
 use crate::codec;
@@ -12,6 +12,10 @@ impl ReplicatedState for ClusterState {
 
     fn apply(&mut self, index: u64, command: &TimestampedCommand) -> CommandOutcome {
         ClusterState::apply(self, LogIndex(index), command)
+    }
+
+    fn is_quiet(command: &TimestampedCommand) -> bool {
+        matches!(command.command, Command::RecordProgress(_))
     }
 
     fn empty_outcome() -> CommandOutcome {

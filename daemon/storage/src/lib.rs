@@ -37,7 +37,7 @@ use tokio::sync::watch;
 
 pub use durable_index::DurableIndexWatch;
 pub use engine::{
-    DirectoryError, DiskStall, FORMAT, KeyValue, KeyValueStore, MAX_VALUE, OpenError, SLED,
+    DirectoryError, DiskStall, FORMAT, KeyValue, KeyValueStore, MAX_VALUE, OpenError, SET_ASIDE, SLED,
     StorageEngine, StoreChange, StoreIdentity, StoreTable, StoreWriter,
 };
 pub use error::{REINITIALISE, StoreError};

@@ -35,6 +35,11 @@ pub trait ReplicatedState:
     /// Applies the committed command at `index`. Never fails: a refused command is an outcome.
     fn apply(&mut self, index: u64, command: &Self::Command) -> Self::Outcome;
 
+    /// Returns true for a frequent command that no watcher of the state waits for.
+    fn is_quiet(_: &Self::Command) -> bool {
+        false
+    }
+
     /// Outcome of an entry without a command.
     fn empty_outcome() -> Self::Outcome;
 
@@ -123,7 +128,10 @@ where
         let mut outcomes = Vec::with_capacity(entries.len());
         let mut unsupported = None;
         let Self { applied, membership, .. } = self;
-        self.state.send_modify(|state| {
+        let is_quiet = entries.iter().all(
+            |entry| matches!(&entry.payload, EntryPayload::Normal(command) if S::is_quiet(command)),
+        );
+        self.state.send_if_modified(|state| {
             let state = Arc::make_mut(state);
             for entry in entries {
                 // Another version computes another state from here on, and a snapshot would keep ours.
@@ -142,6 +150,7 @@ where
                 });
                 *applied = Some(entry.log_id);
             }
+            !is_quiet
         });
         match unsupported {
             None => Ok(outcomes),

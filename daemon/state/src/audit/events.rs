@@ -29,12 +29,24 @@ pub(super) struct Observations {
     /// The reason of each member that has stopped itself, and has not started since.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     stopped: BTreeMap<NodeId, String>,
+    /// The members that have data which this history lacks, and have not started in it since.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    newer_data: BTreeSet<NodeId>,
 }
 
 impl ClusterState {
     /// The reason for the stop of a node that a checkpoint has contradicted.
     pub const DIVERGED: &str =
         "its state differs from that of the other control-plane nodes, and may be the newer one";
+
+    /// What the cluster says about a silent node that [has newer data](Self::has_newer_data).
+    pub const NEWER_DATA: &str = "it has newer data than the other control-plane nodes, one of whose disks was \
+        restored; keep its disk, and start it to choose which data continue";
+
+    /// Returns true if a member is known to have data that this history lacks.
+    pub fn has_newer_data(&self, node: &NodeId) -> bool {
+        self.audit.observations.newer_data.contains(node)
+    }
 
     /// The kept events with a higher log index, oldest first.
     pub fn events_after(&self, index: LogIndex) -> Vec<&AuditEntry> {
@@ -58,7 +70,9 @@ impl ClusterState {
     /// Returns the reason why a member that does not answer has stopped itself, if the cluster knows one.
     pub fn stop_reason(&self, node: &NodeId) -> Option<&str> {
         let recorded = self.audit.observations.stopped.get(node).map(String::as_str);
-        recorded
+        let newer = self.has_newer_data(node).then_some(Self::NEWER_DATA);
+        newer
+            .or(recorded)
             .or_else(|| self.diverged().any(|(other, _)| other == node).then_some(Self::DIVERGED))
     }
 
@@ -86,10 +100,14 @@ impl ClusterState {
         let log = &mut self.audit.observations;
         log.down.retain(|node| self.members.get(node).is_some());
         log.stopped.retain(|node, _| self.members.get(node).is_some());
+        log.newer_data.retain(|node| self.members.get(node).is_some());
         let is_new = match event {
             _ if self.members.get(node).is_none() || log.nonces.contains(nonce) => false,
             ObservedEvent::NodeDown => log.down.insert(*node),
             ObservedEvent::NodeUp => log.down.remove(node),
+            ObservedEvent::NewerData => log.newer_data.insert(*node),
+            // Every control-plane node gets the notice.
+            ObservedEvent::NodeStopped { reason } => log.stopped.get(node) != Some(reason),
             _ => true,
         };
         if !is_new {
@@ -99,7 +117,10 @@ impl ClusterState {
             ObservedEvent::NodeStopped { reason } => {
                 log.stopped.insert(*node, sanitize_within(reason, ObservedEvent::MAX_STOP_REASON));
             }
-            ObservedEvent::NodeStarted { .. } => drop(log.stopped.remove(node)),
+            ObservedEvent::NodeStarted { .. } => {
+                log.stopped.remove(node);
+                log.newer_data.remove(node);
+            }
             _ => {}
         }
         log.nonces.push_front(*nonce);

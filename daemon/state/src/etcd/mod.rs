@@ -56,6 +56,11 @@ impl EtcdMemberPhase {
         }
     }
 
+    /// Returns true for a member that votes, and has its data as far as the plan knows.
+    pub const fn has_vote(self) -> bool {
+        matches!(self, Self::Founding | Self::Voter { .. })
+    }
+
     /// The word for it in messages to people.
     pub const fn as_str(self) -> &'static str {
         match self {

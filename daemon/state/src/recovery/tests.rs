@@ -29,7 +29,8 @@ pub(crate) fn sample() -> RecoverCluster {
 fn survivor(raft: (u64, u64), etcd: Option<(u64, u64)>) -> SurvivingNode {
     let end = |(term, index)| LogEnd { term, index: LogIndex(index), ..LogEnd::default() };
     let leaderless_for = Some(Duration::from_mins(1));
-    SurvivingNode { leaderless_for, raft: end(raft), etcd: etcd.map(end), etcd_serves: false }
+    let (raft, etcd, timeline) = (end(raft), etcd.map(end), Timeline::default());
+    SurvivingNode { leaderless_for, raft, etcd, etcd_serves: false, went_back: false, timeline }
 }
 
 fn following(etcd: Option<(u64, u64)>) -> SurvivingNode {

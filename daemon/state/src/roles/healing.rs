@@ -33,6 +33,9 @@ pub fn healing_obstacles(
     let refusal = decide_role_change(state, &observed.evidence, &demotion).err();
     let mut found = promotion_obstacles(state, observed, Some(silent));
     found.extend(refusal.map(|refusal| refusal.message));
+    if state.has_newer_data(&silent) || state.diverged().any(|(node, _)| *node == silent) {
+        found.push("it may have newer data, which a demotion would erase".to_owned());
+    }
     if state.standbys().next().is_none() {
         found.push("no standby is left".to_owned());
     }

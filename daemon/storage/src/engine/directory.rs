@@ -23,6 +23,9 @@ use crate::error::{REINITIALISE, StoreError, io_error};
 /// Format of the store that this build writes, and the newest it reads.
 pub const FORMAT: u32 = 1;
 
+/// Beginning of the name of a directory with a former store. It may lie in the directory of the present one.
+pub const SET_ASIDE: &str = "set-aside-";
+
 /// Node and cluster that a store belongs to. A store is never used for another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreIdentity {
@@ -202,7 +205,8 @@ fn check_only_leftovers(dir: &Path) -> Result<(), OpenError> {
     let header_temporary = header.file_name().unwrap_or_default();
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let name = entry.map_err(io_error("list", dir))?.file_name();
-        if name != "lock" && name != "lost+found" && name != header_temporary {
+        let is_set_aside = name.as_encoded_bytes().starts_with(SET_ASIDE.as_bytes());
+        if name != "lock" && name != "lost+found" && name != header_temporary && !is_set_aside {
             return Err(DirectoryError::NoHeader { path: dir.to_owned() }.into());
         }
     }

@@ -15,7 +15,7 @@ mod stall;
 mod store;
 mod writer;
 
-pub use directory::{DirectoryError, FORMAT, OpenError, StoreIdentity};
+pub use directory::{DirectoryError, FORMAT, OpenError, SET_ASIDE, StoreIdentity};
 pub use sled::SLED;
 pub(crate) use sled::SLED_FOR_COPY;
 pub use stall::DiskStall;
