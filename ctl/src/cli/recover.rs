@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use futures::future::join_all;
 use muster_messages::operator::{
     self as wire, PlanRecoveryRequest, RecoverRequest, VersionRequest,
@@ -22,11 +23,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Continue with the surviving control-plane nodes, after a majority is lost permanently
 ///
-/// Without --confirm it changes nothing: it shows the logs of all survivors, a plan, and what the plan may lose.
+/// Without --confirm or --keep it changes nothing: it shows the logs of all survivors, a plan, and what the plan may lose.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     musterctl recover                       the survivors and the plan\n  \
-    musterctl recover --confirm 3fa90c1e    carry out the plan that has this code")]
+    musterctl recover --confirm 3fa90c1e    carry out the plan that has this code\n  \
+    musterctl recover --keep cp-2           after a restored disk, continue with the data of cp-2")]
 pub(crate) struct Recover {
     /// Carry out the plan that has this code; the nodes that do not answer must be powered off
     #[arg(long, value_name = "CODE")]
@@ -34,6 +36,12 @@ pub(crate) struct Recover {
     /// Show the plan and change nothing; the default
     #[arg(long, conflicts_with = "confirm")]
     dry_run: bool,
+    /// If the cluster has two histories, continue with that of this node; the nodes of the other one set their data aside
+    #[arg(long, value_name = "NODE", conflicts_with = "confirm", value_parser = NonEmptyStringValueParser::new())]
+    keep: Option<String>,
+    /// With --keep: do it without a question
+    #[arg(long, requires = "keep")]
+    yes: bool,
 }
 
 /// A node that the survivors do not reach, and this program does.
@@ -61,16 +69,19 @@ impl Recover {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         api.set_timeout(api.timeout().max(MIN_TIMEOUT));
-        let wire::PlanRecoveryReply { nodes, plan } =
-            api.plan_recovery("plan a recovery", PlanRecoveryRequest {}).await?;
+        if let Some(keep) = self.keep {
+            return super::fork::keep(keep, self.dry_run, self.yes, api, out).await;
+        }
+        let wire::PlanRecoveryReply { nodes, plan, forks } =
+            api.plan_recovery("plan a recovery", PlanRecoveryRequest::default()).await?;
         if plan.is_some() {
             check_lost(api, &nodes).await?;
         }
         let Some(code) = self.confirm else {
             let nodes = nodes.into_iter().map(Node::from).collect();
-            return Ok(out.show(&Inventory { nodes, plan: plan.map(Plan::from) })?);
+            return Ok(out.show(&Inventory { nodes, plan: plan.map(Plan::from), forks })?);
         };
-        let request = RecoverRequest { code };
+        let request = RecoverRequest { code, keep: String::new() };
         let reply = api.recover("recover the cluster", request).await?;
         Ok(out.show(&Recovered { recovered: reply.plan.unwrap_or_default().into() })?)
     }
@@ -100,6 +111,9 @@ struct Inventory {
     nodes: Vec<Node>,
     /// `None` if nothing needs a recovery.
     plan: Option<Plan>,
+    /// Describes each fork, with the commands that end it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    forks: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -241,6 +255,10 @@ impl Render for Inventory {
             node.problem.clone().or(of_etcd)
         });
         let mut lines: Vec<_> = problems.collect();
+        lines.extend(self.forks.iter().map(|fork| muster_types::text::sanitize_lines(fork)));
+        if self.plan.is_none() && !self.forks.is_empty() {
+            return lines.join("\n");
+        }
         let Some(plan) = &self.plan else {
             lines.push(
                 "Nothing to recover: Raft has a leader, and a majority of etcd has its data. For other \

@@ -15,3 +15,4 @@ pub mod snapshot;
 pub(crate) mod snapshot_source;
 pub mod snapshots;
 pub mod unit;
+pub(crate) mod workloads;

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use futures::FutureExt as _;
 use muster_kubernetes::spec::UnitSettings;
 use muster_pki::authority::AuthorityKind;
 use muster_pki::leaf::{self, CertificateProfile, KeyPair, LeafCertificate};
@@ -45,6 +46,9 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lifetime of the certificate for the unit's health checks.
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
+
+/// Condition that a held etcd waits for, after "its etcd: ".
+const HELD: &str = "it starts once this node's history is settled; see `musterctl health`";
 
 /// Condition that a stopped etcd waits for, after "its etcd: ".
 fn stopped_by_operator(group: &RaftGroup) -> String {
@@ -105,7 +109,7 @@ impl EtcdUnitController {
             return;
         }
         let mut states = self.group.watch_state();
-        let mut unit = self.handle.status();
+        let (mut unit, mut standing) = (self.handle.status(), self.group.standing());
         let (mut leaves, mut last_spec) = (None, None);
         let mut restarts = self.orders.get().restarts;
         let (steps, mut was_stopped) = (ClockStepDetector::watch(), false);
@@ -123,7 +127,8 @@ impl EtcdUnitController {
             if let Some(blocked) = blocked(&assignment, None) {
                 self.publish(unit.borrow().clone(), Some(blocked), leaves.as_ref());
             }
-            let reconciled = if order.is_stopped {
+            let is_held = standing.borrow_and_update().holds_etcd;
+            let reconciled = if order.is_stopped || is_held {
                 last_spec = None;
                 self.handle.stop().await.map_err(|error| chain(&error))
             } else {
@@ -132,6 +137,7 @@ impl EtcdUnitController {
                 reconciled
             };
             let problem = match reconciled {
+                Ok(()) if is_held => Some(HELD.to_owned()),
                 Ok(()) => order.is_stopped.then(|| stopped_by_operator(&self.group)),
                 Err(problem) => {
                     warn!(reason = problem, "etcd does not match its assignment");
@@ -149,6 +155,7 @@ impl EtcdUnitController {
                 changed = states.changed() => if changed.is_err() { return },
                 changed = unit.changed() => if changed.is_err() { return },
                 () = self.orders.changed() => {}
+                () = standing.wait_for(|now| now.holds_etcd != is_held).map(drop) => {}
                 () = steps.next_check() => {}
             }
         }
@@ -159,10 +166,10 @@ impl EtcdUnitController {
     async fn wait_for_group(&self) {
         let condition = "a leader to confirm its Raft log, before etcd starts".to_owned();
         self.publish(self.handle.status().borrow().clone(), Some(condition), None);
+        self.group.standing().wait_for(|now| !now.holds_etcd).await.ok(); // the group has the sender
         if !self.group.confirm_log(CONFIRMATION_TIMEOUT).await {
             info!("no leader has confirmed the Raft log; etcd no longer waits for that");
         }
-        self.group.note_etcd_start();
     }
 
     /// Sets the operator's flags for the next start.

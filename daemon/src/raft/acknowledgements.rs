@@ -95,6 +95,11 @@ impl Acknowledgements {
         }
     }
 
+    /// Returns true if a conflict with `peer` was noted.
+    pub(super) fn forget_conflict(&mut self, peer: &NodeId) -> bool {
+        self.conflicting.remove(peer)
+    }
+
     /// The peers whose logs conflict with this leader's.
     pub(super) fn conflicting(&self) -> &BTreeSet<NodeId> {
         &self.conflicting

@@ -125,7 +125,7 @@ impl RaftGroup {
     }
 
     /// Waits until this node has applied the entry at `index`; `None` if its Raft has ended.
-    pub(super) async fn wait_applied(&self, index: u64) -> Option<()> {
+    pub(crate) async fn wait_applied(&self, index: u64) -> Option<()> {
         let mut metrics = self.raft.metrics();
         let applied = metrics.wait_until(|m| m.last_applied.is_some_and(|id| id.index >= index));
         applied.await.ok().map(|_| ())

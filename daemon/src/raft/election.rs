@@ -46,7 +46,7 @@ impl RaftGroup {
     }
 
     async fn campaign(&self, state: &ElectionState) {
-        if *self.channels.stepping_down.borrow() {
+        if *self.channels.stepping_down.borrow() || !self.votes_with(&self.me) {
             return;
         }
         let start = Instant::now();
@@ -94,7 +94,7 @@ impl RaftGroup {
     async fn ask_pre_vote(&self, peer: NodeId, message: RaftMessage) -> NodeId {
         loop {
             let reply = self.client(peer).request_pre_vote(message.clone()).await;
-            if reply.is_ok_and(|reply| reply.get_ref().granted) {
+            if reply.is_ok_and(|reply| reply.get_ref().granted) && self.votes_with(&peer) {
                 return peer;
             }
             sleep(random_timeout()).await;
@@ -104,8 +104,12 @@ impl RaftGroup {
     /// Returns whether this node would vote for the sender. Changes nothing, unless it is a [`super::handover`].
     pub(crate) async fn receive_pre_vote_request(
         &self,
+        sender: &NodeId,
         message: &RaftMessage,
     ) -> Result<bool, Status> {
+        if !self.votes_with(sender) {
+            return Ok(false);
+        }
         let request: VoteMessage = decode(&message.body, "pre-vote request")?;
         if message.timeout_now {
             return Ok(self.receive_timeout_now(request.vote).await);

@@ -8,7 +8,7 @@ use muster_state::ClusterState;
 use muster_storage::Vote;
 use muster_transport::endpoint::Endpoint;
 use muster_types::{FeatureLevel, LogIndex, NodeId};
-use tokio::sync::{Mutex, RwLock, watch};
+use tokio::sync::{Mutex, Notify, RwLock, watch};
 use tokio::time::{Instant, sleep};
 
 use super::acknowledgements::ClockReading;
@@ -16,6 +16,7 @@ use super::error::LocalRaftError;
 use super::lease_table::LeaseTable;
 use super::quorum_watch::WatchChannels;
 use super::read_batch::ReadBatch;
+use super::standing::Standing;
 use super::types::{MetricsWatch, Raft};
 
 /// An entry of this node that the log of a leader excludes.
@@ -24,6 +25,8 @@ pub(super) struct LogConflict {
     /// The vote of that leader.
     pub(super) vote: Vote,
     pub(super) index: u64,
+    /// Time of the last rejection.
+    pub(super) at: Instant,
 }
 
 /// Handle to the Raft group. Cheap to clone.
@@ -40,8 +43,8 @@ pub struct RaftGroup {
     pub(super) leaders_time: Arc<watch::Sender<Option<ClockReading>>>,
     /// The last conflict with a leader. Sent at each rejection; see [`super::rollback`].
     pub(super) conflict: Arc<watch::Sender<Option<LogConflict>>>,
-    /// True once this node's etcd may start.
-    pub(super) may_run_etcd: Arc<watch::Sender<bool>>,
+    pub(super) standing: watch::Sender<Standing>,
+    pub(super) survey_requests: Arc<Notify>,
     /// The highest feature level that a received message needed and this build does not support; else
     /// the first level.
     pub(super) received_level: Arc<watch::Sender<FeatureLevel>>,
@@ -82,7 +85,8 @@ impl RaftGroup {
             last_append: Arc::default(),
             leaders_time: Arc::default(),
             conflict: Arc::default(),
-            may_run_etcd: Arc::default(),
+            standing: watch::Sender::default(),
+            survey_requests: Arc::default(),
             received_level: Arc::new(watch::Sender::new(FeatureLevel::FIRST)),
             confirmed_at: Arc::default(),
             membership_lock: Arc::default(),

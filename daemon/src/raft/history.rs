@@ -1,5 +1,5 @@
 //! Comparison of the commands that two nodes have applied. Unlike an append, it needs no leader.
-//! It decides whether their etcd members may connect; [`super::rollback`] decides which node stops.
+//! It decides whether their etcd members may connect.
 
 use muster_messages::node::HistoryMark;
 use muster_types::{NodeId, UnixMillis};
@@ -17,7 +17,7 @@ impl RaftGroup {
     /// The peer has not answered.
     pub async fn conflicts_with(&self, peer: NodeId) -> Result<bool, Status> {
         match self.client(peer).compare_history(self.history_mark().await).await {
-            Ok(reply) => Ok(self.excludes(&peer, reply.get_ref()).await),
+            Ok(reply) => Ok(self.is_apart(&peer) || self.excludes(&peer, reply.get_ref()).await),
             Err(status) if status.code() == Code::DataLoss => Ok(true),
             Err(status) => Err(status),
         }
@@ -31,13 +31,13 @@ impl RaftGroup {
     ) -> Result<HistoryMark, Status> {
         // Taken first: if this node passes the peer meanwhile, one of the two is still ahead of a mark.
         let own = self.history_mark().await;
-        if self.excludes(peer, mark).await {
+        if self.is_apart(peer) || self.excludes(peer, mark).await {
             return Err(Status::data_loss("the histories conflict"));
         }
         Ok(own)
     }
 
-    async fn history_mark(&self) -> HistoryMark {
+    pub(crate) async fn history_mark(&self) -> HistoryMark {
         let mut mark = self.state().history_mark(&self.me);
         if let EntryContent::Command(time) = self.content_at(mark.index).await {
             mark.time_ms = time.as_millis();
@@ -45,7 +45,8 @@ impl RaftGroup {
         mark
     }
 
-    async fn excludes(&self, peer: &NodeId, mark: &HistoryMark) -> bool {
+    /// Returns true if this node's history excludes the mark of `peer`.
+    pub(crate) async fn excludes(&self, peer: &NodeId, mark: &HistoryMark) -> bool {
         if self.state().find_missing(peer, mark).is_some() {
             return true;
         }

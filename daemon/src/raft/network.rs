@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_messages::node::{RaftMessage, SnapshotChunk};
 use muster_services::node::node_client::NodeClient;
+use muster_state::ClusterState;
 use muster_transport::endpoint::{Endpoint, NodeChannel};
 use muster_types::error::chain;
 use muster_types::wire::MAX_MESSAGE;
@@ -59,6 +60,7 @@ pub(super) struct Network {
 struct LogWatch {
     reader: LogReader,
     flushed: DurableIndexWatch,
+    state: watch::Receiver<Arc<ClusterState>>,
 }
 
 impl LogWatch {
@@ -77,9 +79,10 @@ impl Network {
         endpoint: Endpoint,
         log: &LogStore,
         reader: LogReader,
+        state: watch::Receiver<Arc<ClusterState>>,
         leadership: watch::Receiver<Leadership>,
     ) -> Self {
-        let log_watch = LogWatch { reader, flushed: log.flushed() };
+        let log_watch = LogWatch { reader, flushed: log.flushed(), state };
         Self {
             endpoint,
             log_watch,
@@ -217,6 +220,8 @@ impl PeerClient {
         let previous = self.log_watch.previous(rpc.prev_log_id).await;
         let mut message = previous.describe_in(message(rpc, feature_level(rpc)));
         message.has_stepped_down = self.leadership.borrow().stepped_down;
+        let stored = self.log_watch.state.borrow().stored_indices().get(&self.target).copied();
+        message.stored_index = stored.unwrap_or_default().0;
         let (bytes, sent) = (message.body.len(), Instant::now());
         let mut client = if bytes < BULK_BYTES { self.client.clone() } else { self.bulk.clone() };
         self.acknowledgements.send_if_modified(|known| {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use muster_messages::node::RaftMessage;
 use muster_storage::SnapshotBody;
+use muster_types::LogIndex;
 use openraft::Instant as _;
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest};
 use openraft::rt::WatchReceiver as _;
@@ -23,6 +24,7 @@ impl RaftGroup {
         self.check_feature_level(message.feature_level.into())?;
         let append: AppendEntriesRequest<TypeConfig> = decode(&message.body, "append")?;
         self.check_append(&append, EntryContent::read(message)).await?;
+        self.check_follows(&append.vote.leader_id().node_id, LogIndex(message.stored_index))?;
         self.on_leaders_time(message.clock_ms);
         // It may be a deposed leader, so its append does not cancel that of another one either.
         if !message.has_stepped_down {
@@ -40,6 +42,9 @@ impl RaftGroup {
     /// counts as authorised once the leader has been silent for Muster's lease. No read depends on a lease.
     pub(crate) async fn receive_vote_request(&self, message: &[u8]) -> Result<Vec<u8>, Status> {
         let VoteMessage { vote, last_log_id } = decode(message, "vote request")?;
+        if !self.votes_with(&vote.leader_id().node_id) {
+            return Err(Status::unavailable("it has yet to settle its history with this candidate's"));
+        }
         let start = Instant::now();
         let expired_vote = self.raft.with_raft_state(|state| {
             let is_over = state.vote_last_modified().is_none_or(|at| at.elapsed() > ELECTION_MAX);
@@ -69,6 +74,7 @@ impl RaftGroup {
         let known = self.raft.metrics().borrow_watched().vote;
         if header.vote >= known {
             self.check_snapshot(&header.vote, header.meta.last_log_id)?;
+            self.check_follows(&header.vote.leader_id().node_id, LogIndex::default())?;
             return Ok(None);
         }
         Ok(Some(encode(&SnapshotAnswer::Ok(SnapshotResponse::new(known)))))

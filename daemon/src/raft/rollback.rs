@@ -2,9 +2,9 @@
 //! excludes that, unless the disks of a majority were restored to an earlier state or lost writes.
 //! openraft would mix the two histories.
 //!
-//! Either side may lead. A node rejects a leader of the other side, and the smaller side stops. So a node
-//! with newer data that leads does not stop the majority.
+//! Either side may lead. A node rejects a leader of the other side, and `crate::history` compares the two.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_messages::node::RaftMessage;
@@ -14,11 +14,10 @@ use muster_types::{NodeId, UnixMillis};
 use openraft::raft::AppendEntriesRequest;
 use openraft::rt::WatchReceiver as _;
 use openraft::{EntryPayload, RaftLogReader as _};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tracing::warn;
 
-use super::acknowledgements::Acknowledgements;
 use super::codec::{decode, encode};
 use super::group::{LogConflict, RaftGroup};
 use super::types::TypeConfig;
@@ -26,14 +25,11 @@ use super::types::TypeConfig;
 /// Pause after a barrier that was not committed.
 const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time limit of a barrier at a rejected leader: several appends. Another node may lead by then.
+/// Time limit of a barrier at one leader: several appends. Another node may lead by then.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// etcd compares only terms and indices, so it takes entries of either history.
-const ETCD_MAY_BE_MIXED: &str = "\nits etcd may have been running; musterd cannot always keep it apart from the others\n\
-    so etcd on any node may have a mix of both histories\n\
-    whichever nodes continue, only an earlier snapshot of etcd is certainly free of that: see `--restore-etcd` in `musterd --help` \
-    (Muster OS: `musterctl etcd restore`)";
+/// Time for which the rejection of a leader counts. That leader repeats its append several times a second.
+const REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// Returns whether the leader's log has another entry in place of an applied one. A log's terms never
 /// decrease. So an entry at or before the applied one, of a later leader, excludes the applied one. So does any
@@ -121,8 +117,7 @@ fn described(
 }
 
 impl RaftGroup {
-    /// Rejects an append of a leader whose log conflicts with an applied entry. See
-    /// [`Self::wait_for_rollback`].
+    /// Rejects an append of a leader whose log conflicts with an applied entry.
     pub(super) async fn check_append(
         &self,
         append: &AppendEntriesRequest<TypeConfig>,
@@ -196,30 +191,39 @@ impl RaftGroup {
 
     /// Rejects the leader, and records the conflict. The code of the error informs the leader.
     fn reject_rollback(&self, vote: &Vote, index: u64) -> Status {
-        let before = self.conflict.send_replace(Some(LogConflict { vote: *vote, index }));
+        let conflict = LogConflict { vote: *vote, index, at: Instant::now() };
+        let before = self.conflict.send_replace(Some(conflict));
         if before.is_none_or(|before| before.vote != *vote) {
             let leader = self.state().name_or_id(&vote.leader_id().node_id);
             warn!(leader, index, "rejected a leader whose Raft log conflicts with this node's");
+            self.request_survey();
         }
         // The leader logs this. It has no advice: the leader may be the one with the newer data.
         Status::data_loss(format!("the logs conflict at entry {index}"))
     }
 
-    fn describe_rollback(&self, found: &str) -> String {
-        let mixed = if *self.may_run_etcd.borrow() { ETCD_MAY_BE_MIXED } else { "" };
-        format!(
-            "{found}; the disks of a majority were restored to an earlier state, or have lost writes; this \
-             node has the newer data: copy its state directory first; only to give those data up, run \
-             `musterctl node remove {}` and let it join again{mixed}",
-            self.state().name_or_id(&self.me)
-        )
+    /// The leader whose entries this node is rejecting.
+    pub(crate) fn rejected_leader(&self) -> Option<NodeId> {
+        let recent = self.conflict.borrow().filter(|known| known.at.elapsed() < REJECTION_TTL);
+        recent.map(|known| known.vote.leader_id().node_id)
+    }
+
+    /// That leader, and the nodes that have rejected this node's entries in its last term as the leader.
+    pub fn conflicting_peers(&self) -> BTreeSet<NodeId> {
+        let mut peers = self.channels.acknowledgements.borrow().conflicting().clone();
+        peers.extend(self.rejected_leader());
+        peers
+    }
+
+    /// Notes that a node which has rejected this one has the same history now.
+    pub(crate) fn forget_conflict(&self, peer: &NodeId) {
+        self.channels.acknowledgements.send_if_modified(|known| known.forget_conflict(peer));
     }
 
     /// Waits until the group has continued the log that this node had at its start. A conflict with that log
     /// is found earlier. Needs a majority, unless the log was empty. Cancel-safe.
     ///
-    /// Returns false after `limit`. There is no limit if this node knows a conflict by then: only a majority
-    /// decides which side stops.
+    /// Returns false after `limit`. There is no limit if this node knows a conflict by then.
     pub async fn confirm_log(&self, limit: Duration) -> bool {
         let mut continued = Box::pin(self.continue_log());
         if timeout(limit, &mut continued).await.is_ok() {
@@ -234,11 +238,6 @@ impl RaftGroup {
             continued.await;
         }
         has_conflict
-    }
-
-    /// Records that etcd no longer waits for [`Self::confirm_log`]. The report of a later conflict warns of its data.
-    pub fn note_etcd_start(&self) {
-        self.may_run_etcd.send_replace(true);
     }
 
     /// Proposes barriers until an entry after the log of the start is applied.
@@ -263,57 +262,12 @@ impl RaftGroup {
         }
     }
 
-    /// Waits until a leader commits a barrier between two rejections by this node. Returns the conflict as text.
-    ///
-    /// Only a new entry proves that a majority has the leader's log. Its earlier commits may precede the restore,
-    /// and both sides acknowledge heartbeats that describe no conflicting entry. The second rejection shows that
-    /// the leader still had that log: the reply to the barrier has no vote.
-    async fn wait_for_confirmed_conflict(&self) -> Option<String> {
-        let mut conflicts = self.conflict.subscribe();
-        let mut confirmed = None;
-        loop {
-            let LogConflict { vote, index } = (*conflicts.wait_for(Option::is_some).await.ok()?)?;
-            let leader = vote.leader_id().node_id;
-            if confirmed == Some(vote) {
-                let leader = self.state().name_or_id(&leader);
-                return Some(format!(
-                    "cannot follow {leader}: its log lacks entry {index}, which this node has"
-                ));
-            }
-            confirmed = self.commits_barrier(leader).await.then_some(vote);
-            conflicts.mark_unchanged();
-            conflicts.changed().await.ok()?;
-        }
-    }
-
-    /// Proposes a barrier to `leader`. Returns whether it was committed in time.
-    async fn commits_barrier(&self, leader: NodeId) -> bool {
+    /// Proposes a barrier to `leader`. Returns its index, if it was committed in time.
+    pub(crate) async fn commit_barrier(&self, leader: NodeId) -> Option<u64> {
         let encoded = encode(&Command::Barrier);
         let proposal = Box::pin(self.propose_to(leader, &Command::Barrier, &encoded));
-        let answer = timeout(self.stretch(BARRIER_TIMEOUT), proposal).await;
-        matches!(answer, Ok(Ok(applied)) if applied.index > 0)
-    }
-
-    /// Waits until this node is on the smaller side: a leader that a majority follows lacks an entry that it
-    /// has applied, or a majority rejects it as the leader. Returns the error: this node must stop.
-    /// Proposes barriers while this node rejects a leader.
-    pub async fn wait_for_rollback(&self) -> String {
-        let mut acknowledgements = self.channels.acknowledgements.subscribe();
-        let is_rejected = |known: &Acknowledgements| {
-            let metrics = self.raft.metrics();
-            let voters =
-                metrics.borrow_watched().membership_config.membership().voter_ids().collect();
-            known.conflicting().intersection(&voters).count() > voters.len() / 2
-        };
-        let rejected = async { acknowledgements.wait_for(is_rejected).await.ok().map(drop) };
-        tokio::select! {
-            biased;
-            Some(found) = self.wait_for_confirmed_conflict() => self.describe_rollback(&found),
-            Some(()) = rejected => self.describe_rollback(
-                "a majority lacks entries that this node, its leader, has applied",
-            ),
-            else => std::future::pending().await,
-        }
+        let applied = timeout(self.stretch(BARRIER_TIMEOUT), proposal).await.ok()?.ok()?;
+        Some(applied.index).filter(|index| *index > 0)
     }
 }
 

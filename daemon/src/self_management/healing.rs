@@ -143,6 +143,8 @@ impl HealingController {
         {
             bail!(obstacle);
         }
+        let is_apart = self.operations.group.standing().borrow().apart.contains(&silent);
+        ensure!(!is_apart, "it has another history, which a demotion would erase");
         let observed = self.operations.observe(&state, None, Vec::new()).await?;
         let obstacles = healing_obstacles(&state, &observed, silent);
         ensure!(obstacles.is_empty(), obstacles.join("; "));

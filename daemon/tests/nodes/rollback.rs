@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use muster_kit::{bounded, until};
+use muster_kit::until;
 use muster_state::command::MemberReport;
 use muster_state::{ClusterState, Command as StateCommand};
 use muster_storage::{SLED, StoreIdentity, TypeConfig};
@@ -119,19 +119,18 @@ async fn until_conflict(lab: &Lab, at: usize) {
     .await;
 }
 
-/// `first` has rejected the leader `newer`. Starts `second`, which decides: only the leader stops.
-async fn only_leader_stops(lab: &mut Lab, newer: usize, [first, second]: [usize; 2]) -> Test {
-    // The leader repeats its append several times meanwhile.
-    let stopped = timeout(Duration::from_secs(2), lab.group(first).wait_for_rollback()).await;
-    assert_eq!(stopped.ok(), None, "no majority has decided");
+/// Waits until a node has rejected another one, or was rejected by it.
+async fn until_apart(lab: &Lab, at: usize) {
+    until("the node notices the other history", async || lab.group(at).conflicting_peers().pop_first())
+        .await;
+}
+
+/// `first` has rejected the leader `newer`. Starts `second`: the two keep their history, and go on.
+async fn majority_goes_on(lab: &mut Lab, newer: usize, [first, second]: [usize; 2]) -> Test {
     lab.restart(second).await;
-    let [leader, first, second] = [newer, first, second].map(|at| lab.group(at));
-    tokio::select! {
-        biased;
-        error = first.wait_for_rollback() => panic!("{error}"),
-        error = second.wait_for_rollback() => panic!("{error}"),
-        _ = bounded("the node with the newer data notices", leader.wait_for_rollback()) => {}
-    }
+    lab.leader_among(&[first, second]).await;
+    assert_eq!(lab.number(&lab.group(newer).state()), Some(9), "it keeps its own data");
+    let first = lab.group(first);
     lab.kill(newer);
     let state = until("the others have a leader", async || first.catch_up().await.ok()).await;
     assert_eq!(lab.number(&state), Some(100));
@@ -147,13 +146,7 @@ async fn a_node_notices_that_the_disks_of_the_others_were_restored() -> Test {
     restore_majority(&mut lab, 1).await?;
     lab.restart(2).await;
     let group = lab.group(2);
-    let error = bounded("the third node notices", group.wait_for_rollback()).await;
-    // If both sides are in one term, its vote may be the higher one. Then it is elected first.
-    let findings = ["cannot follow n", "a majority lacks entries that this node, its leader"];
-    assert!(
-        findings.iter().any(|found| error.starts_with(found)) && error.contains("node remove n3"),
-        "{error}"
-    );
+    until_apart(&lab, 2).await;
     assert_eq!(lab.number(&group.state()), Some(9), "it keeps its own data");
     assert_only_third_conflicts(&lab).await;
     Ok(())
@@ -174,8 +167,7 @@ async fn a_node_takes_no_snapshot_from_a_leader_that_it_has_rejected() -> Test {
     // The leader tries the node again several times meanwhile.
     let continued = timeout(Duration::from_secs(2), lab.group(2).confirm_log(Duration::ZERO)).await;
     assert!(continued.is_err(), "it has taken the other history");
-    let error = bounded("the third node notices", lab.group(2).wait_for_rollback()).await;
-    assert!(error.starts_with("cannot follow n"), "{error}");
+    until_apart(&lab, 2).await;
     assert_eq!(lab.number(&lab.group(2).state()), Some(9), "it keeps its own data");
     Ok(())
 }
@@ -193,8 +185,7 @@ async fn a_node_notices_restored_disks_by_a_snapshot_alone() -> Test {
         lab.group(0).propose(lab.numbered_write(number)).await?.into_result()?;
     }
     lab.restart(2).await;
-    let error = bounded("the third node notices", lab.group(2).wait_for_rollback()).await;
-    assert!(error.starts_with("cannot follow n"), "{error}");
+    until_apart(&lab, 2).await;
     assert_eq!(lab.number(&lab.group(2).state()), Some(9), "it keeps its own data");
     assert_only_third_conflicts(&lab).await;
     Ok(())
@@ -228,7 +219,7 @@ async fn a_majority_with_restored_disks_outlives_a_leader_with_the_newer_data() 
     for at in [0, 2] {
         until_conflict(&lab, at).await;
     }
-    only_leader_stops(&mut lab, 2, [0, 1]).await
+    majority_goes_on(&mut lab, 2, [0, 1]).await
 }
 
 /// The bug: its commits from before the restore counted as proof of a majority, and all three nodes stopped.
@@ -250,7 +241,7 @@ async fn a_majority_with_restored_disks_outlives_its_former_leader() -> Test {
     lab.heal(leader);
     lab.restart(others[0]).await;
     until_conflict(&lab, others[0]).await;
-    only_leader_stops(&mut lab, leader, [others[0], others[1]]).await
+    majority_goes_on(&mut lab, leader, [others[0], others[1]]).await
 }
 
 /// The copy of a voter's state directory lacks entries that the voter has acknowledged. When it

@@ -15,7 +15,7 @@ use muster_messages::node::{
     LeaseAddressReply, LeaseAddressRequest, PodChanges, PreVoteReply, ProbeMachineReply,
     ProbeMachineRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
     ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
+    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;
@@ -185,6 +185,13 @@ impl Node for EchoService {
         &self,
         _: Request<WatchPodsRequest>,
     ) -> Result<Response<Self::WatchPodsStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn witness(
+        &self,
+        _: Request<SignedProgress>,
+    ) -> Result<Response<SignedProgress>, Status> {
         Err(Status::unimplemented(""))
     }
 

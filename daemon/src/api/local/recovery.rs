@@ -12,10 +12,12 @@ use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_units::units::etcd::{self, DataEnd};
 use tokio::time::timeout;
 use tonic::Status;
+use tracing::warn;
 
 use super::NodeCalls;
 use super::reply::blocking;
 use crate::etcd::live_restore::files::RestoreFiles;
+use crate::history::marker::WentBack;
 use crate::machine::convert;
 use crate::machine::state_dir::StateDir;
 use crate::raft::codec::decode;
@@ -49,7 +51,7 @@ impl NodeCalls {
         let etcd_serves = self.node.status.get(|node| {
             node.units.get(&etcd::NAME).is_some_and(|unit| unit.status.health.is_healthy())
         });
-        let end = group.log_end();
+        let (end, notes) = (group.log_end(), self.node.history.lock());
         Ok(wire::NodeInventory {
             has_leader: group.has_live_leader(),
             leaderless_ms: whole_millis(group.leaderless_for()),
@@ -64,6 +66,8 @@ impl NodeCalls {
             etcd: etcd.ok().flatten(),
             etcd_serves,
             raises_revision: true,
+            history: notes.status.clone(),
+            timeline: notes.heard.max(notes.lost.unwrap_or_default()).0,
             ..Default::default()
         })
     }
@@ -83,9 +87,12 @@ impl NodeCalls {
         Ok(wire::UploadEtcdBackupReply {})
     }
 
-    /// Takes over the group on this node.
+    /// Takes over the group on this node, or gives up its data.
     pub(super) async fn recover(&self, request: TakeOverRequest) -> Result<TakeOverReply, Status> {
         let group = self.group()?;
+        if request.gives_up {
+            return self.give_up().await;
+        }
         let recover: muster_state::command::RecoverCluster = decode(&request.command, "recovery")?;
         let end = wire::LogEnd { term: request.term, leader: request.leader, index: request.index };
         let timeline = recover.timeline;
@@ -100,6 +107,16 @@ impl NodeCalls {
                  `musterctl recover` again",
             )),
         }
+    }
+
+    /// The next start sets the data aside.
+    async fn give_up(&self) -> Result<TakeOverReply, Status> {
+        let state_dir = self.node.paths.state_dir.clone();
+        let ordered = blocking(move || WentBack::order_giving_up(&state_dir)).await?;
+        ordered.map_err(|error| Status::failed_precondition(chain(&*error)))?;
+        warn!("an operator has chosen the data of another node; giving up this node's history");
+        self.participant.executor.restart();
+        Ok(TakeOverReply {})
     }
 }
 

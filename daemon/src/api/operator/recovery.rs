@@ -9,13 +9,14 @@ use muster_messages::node::{TakeOverReply, TakeOverRequest};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::rollout::RolloutPhase;
 use muster_state::{ClusterState, Command, Member, RecoveryPlan, SurvivingNode, decide_recovery};
-use muster_types::NodeId;
+use muster_types::{NodeId, Timeline};
 use muster_types::address::address_strings;
 use muster_types::wire::SILENT_NODE_METADATA;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
+use super::fork::describe_forks;
 use crate::machine::convert;
 use crate::raft::codec::encode;
 
@@ -37,11 +38,15 @@ impl OperatorContext {
     pub(super) async fn plan_recovery(
         &self,
         caller: &CallContext,
-        _: wire::PlanRecoveryRequest,
+        request: wire::PlanRecoveryRequest,
     ) -> Result<wire::PlanRecoveryReply, Status> {
+        if !request.keep.is_empty() {
+            return self.plan_choice(caller, &request.keep).await;
+        }
         let Inventory { state, nodes, plan, .. } = self.inventory(caller).await?;
         Ok(wire::PlanRecoveryReply {
             plan: plan.map(|plan| plan_message(&state, &nodes, &plan)),
+            forks: describe_forks(&nodes),
             nodes,
         })
     }
@@ -51,11 +56,16 @@ impl OperatorContext {
         caller: &CallContext,
         request: wire::RecoverRequest,
     ) -> Result<wire::RecoverReply, Status> {
+        if !request.keep.is_empty() {
+            return self.choose(caller, &request).await;
+        }
         let Inventory { state, nodes, survivors, plan } = self.inventory(caller).await?;
         let Some(plan) = plan else {
-            return Err(Status::failed_precondition(
-                "Raft and etcd each have a majority, so nothing was changed; see `musterctl health`",
-            ));
+            let majority = || "Raft and etcd each have a majority".to_owned();
+            let why = describe_forks(&nodes).pop().unwrap_or_else(majority);
+            return Err(Status::failed_precondition(format!(
+                "{why}, so nothing was changed; see `musterctl health`"
+            )));
         };
         let message = plan_message(&state, &nodes, &plan);
         if message.code != request.code {
@@ -69,7 +79,7 @@ impl OperatorContext {
             Some((node, SurvivingNode { raft, .. })) => {
                 let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index.0);
                 let request =
-                    TakeOverRequest { command: encode(&plan.command), term, leader, index };
+                    TakeOverRequest { command: encode(&plan.command), term, leader, index, gives_up: false };
                 let call = OperatorMethod::Recover;
                 let TakeOverReply {} = self
                     .operations
@@ -86,6 +96,12 @@ impl OperatorContext {
         let survivors = members.iter().zip(&nodes);
         let survivors = survivors.filter_map(|(member, node)| Some((member.id, survivor(node)?)));
         let survivors = survivors.collect();
+        // A recovery would have one side continue, with the nodes of the other one.
+        let answers = |name: &str| nodes.iter().any(|node| node.name == name && node.raft.is_some());
+        let mut forks = nodes.iter().flat_map(|node| &node.history).flat_map(|it| &it.forks);
+        if forks.any(|fork| answers(&fork.node)) {
+            return Ok(Inventory { plan: None, state, nodes, survivors });
+        }
         let voters = self.group.voter_sets();
         check_not_behind(&nodes, &state.membership_digest(&voters))?;
         let plan = decide_recovery(&state, &voters, &survivors, caller.actor);
@@ -106,7 +122,7 @@ impl OperatorContext {
     }
 
     /// Asks a node for its inventory. A node that answers with an error is not lost, so there is no plan.
-    async fn ask(
+    pub(super) async fn ask(
         &self,
         caller: &CallContext,
         member: &Member,
@@ -118,7 +134,7 @@ impl OperatorContext {
                 caller,
                 member.id,
                 call,
-                &wire::PlanRecoveryRequest {},
+                &wire::PlanRecoveryRequest::default(),
                 INVENTORY_TIMEOUT,
             )
             .await
@@ -162,6 +178,8 @@ fn survivor(node: &wire::NodeInventory) -> Option<SurvivingNode> {
         raft: convert::log_end(node.raft.as_ref()?),
         etcd: node.etcd.as_ref().map(convert::log_end),
         etcd_serves: node.etcd_serves,
+        went_back: node.history.as_ref().is_some_and(|history| history.went_back),
+        timeline: Timeline(node.timeline),
     })
 }
 
@@ -191,5 +209,6 @@ fn plan_message(
             .all(|node| node.etcd.is_none() || Some(&node.name) == learner.as_ref()),
         etcd_source,
         pauses_rollout: state.rollout().is_some_and(|one| one.phase == RolloutPhase::Running),
+        ..Default::default()
     }
 }

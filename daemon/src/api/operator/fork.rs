@@ -1,0 +1,115 @@
+//! An operator's choice between two histories. The nodes of the other one give up their data; the cluster does the rest.
+
+use std::collections::BTreeMap;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
+use futures::future::join_all;
+use muster_messages::node::{TakeOverReply, TakeOverRequest};
+use muster_messages::{OperatorMethod, operator as wire};
+use muster_state::ClusterState;
+use tonic::Status;
+
+use super::OperatorContext;
+use super::context::CallContext;
+use crate::health::history;
+
+/// Describes each fork that these nodes know, with the commands that end it.
+pub(super) fn describe_forks(nodes: &[wire::NodeInventory]) -> Vec<String> {
+    let statuses = nodes.iter().filter_map(|it| Some((it.name.as_str(), it.history.as_ref()?)));
+    history::forks(&statuses.collect::<Vec<_>>()).into_iter().map(|it| it.text).collect()
+}
+
+/// Returns the nodes that conflict with `kept`, each with the changes that only it has. A silent one cannot be told.
+fn losers(
+    nodes: &[wire::NodeInventory],
+    kept: &str,
+) -> BTreeMap<String, Option<wire::UnsharedChanges>> {
+    let mut losers = BTreeMap::new();
+    for node in nodes {
+        for fork in node.history.iter().flat_map(|history| &history.forks) {
+            if node.name == kept {
+                losers.insert(fork.node.clone(), fork.other);
+            } else if fork.node == kept {
+                losers.insert(node.name.clone(), fork.own);
+            }
+        }
+    }
+    losers.retain(|name, _| !nodes.iter().any(|node| node.name == *name && node.raft.is_none()));
+    losers
+}
+
+fn refusal(why: &str) -> Status {
+    Status::failed_precondition(format!("{why}, so nothing was changed; see `musterctl health`"))
+}
+
+impl OperatorContext {
+    pub(super) async fn plan_choice(
+        &self,
+        caller: &CallContext,
+        keep: &str,
+    ) -> Result<wire::PlanRecoveryReply, Status> {
+        let state = self.group.state();
+        let kept = state.find(keep).map_err(|error| Status::not_found(error.to_string()))?;
+        let nodes = self.ask_both_sides(caller, &state, kept.id).await;
+        if nodes.iter().any(|node| node.name == kept.name.as_str() && node.raft.is_none()) {
+            return Err(refusal(&format!("{} does not answer", kept.name)));
+        }
+        let losers = losers(&nodes, kept.name.as_str());
+        if losers.is_empty() {
+            let why = format!("no node that answers has another history than {}", kept.name);
+            return Err(refusal(&why));
+        }
+        let loss = losers.values().flatten().max_by_key(|it| (it.changed_ms, it.etcd_writes));
+        let (loss, giving_up) = (loss.copied(), losers.into_keys().collect::<Vec<_>>());
+        let sum = digest(&SHA256, format!("{} {}", kept.id, giving_up.join(" ")).as_bytes());
+        let code = HEXLOWER.encode(&sum.as_ref()[..4]);
+        let plan = wire::RecoveryPlan { code, giving_up, loss, ..Default::default() };
+        Ok(wire::PlanRecoveryReply { forks: describe_forks(&nodes), nodes, plan: Some(plan) })
+    }
+
+    /// Leaves out a node that answers with an error: in its history this node may be a worker.
+    async fn ask_both_sides(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+        kept: muster_types::NodeId,
+    ) -> Vec<wire::NodeInventory> {
+        let apart = self.group.standing().borrow().apart.clone();
+        let members = state
+            .members()
+            .filter(|it| it.is_control_plane() || it.id == kept || apart.contains(&it.id));
+        let members: Vec<_> = members.collect();
+        let answers = join_all(members.iter().map(|member| self.ask(caller, member))).await;
+        answers.into_iter().flatten().collect()
+    }
+
+    pub(super) async fn choose(
+        &self,
+        caller: &CallContext,
+        request: &wire::RecoverRequest,
+    ) -> Result<wire::RecoverReply, Status> {
+        let plan = self.plan_choice(caller, &request.keep).await?.plan;
+        let plan = plan.filter(|plan| plan.code == request.code);
+        let plan = plan.ok_or_else(|| refusal("the two sides have other nodes by now"))?;
+        let state = self.group.state();
+        let mut nodes = Vec::new();
+        for name in &plan.giving_up {
+            let unknown = |_| refusal(&format!("this node does not know {name}; ask it with --endpoint"));
+            nodes.push(state.find(name).map_err(unknown)?.id);
+        }
+        // This node restarts when it gets the order.
+        nodes.sort_by_key(|node| *node == self.group.me());
+        let order = TakeOverRequest { gives_up: true, ..TakeOverRequest::default() };
+        for node in nodes {
+            let call = self.operations.call_node(caller, node, OperatorMethod::Recover, &order);
+            let TakeOverReply {} = call.await.map_err(|error| {
+                let (why, name) = (error.message(), state.name_or_id(&node));
+                Status::failed_precondition(format!(
+                    "{why}; repeat the command, with the address of {name} as --endpoint"
+                ))
+            })?;
+        }
+        Ok(wire::RecoverReply { plan: Some(plan) })
+    }
+}

@@ -1,0 +1,133 @@
+//! The condition `history`: restored disks that wait for a node or for a person.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_messages::operator::{Fork, HistoryStatus, UnsharedChanges};
+use muster_types::UnixMillis;
+
+use super::finding::{Finding, RuleOutcome, found};
+use super::inputs::HealthInputs;
+
+pub(super) fn findings(inputs: &HealthInputs) -> RuleOutcome {
+    let nodes = inputs.answering().filter_map(|it| Some((it.name.as_str(), it.history.as_ref()?)));
+    let nodes: Vec<_> = nodes.collect();
+    let mut findings = forks(&nodes);
+    let is_named = |name: &str| findings.iter().any(|it| it.node.as_deref() == Some(name));
+    let absent = inputs.state.members().filter(|member| {
+        inputs.state.has_newer_data(&member.id)
+            && inputs.node(member.name.as_str()).is_none()
+            && !is_named(member.name.as_str())
+    });
+    let absent = absent.map(|member| {
+        let name = member.name.as_str();
+        let text = format!("{name} has newer data than the others, and does not answer; start it");
+        Finding::on(name, text).with_next("status")
+    });
+    findings.extend(absent.collect::<Vec<_>>());
+    findings.extend(waiting(&nodes));
+    found(findings)
+}
+
+fn join<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+/// Describes the nodes whose disks have gone back.
+fn waiting(nodes: &[(&str, &HistoryStatus)]) -> Option<Finding> {
+    let restored = join(nodes.iter().filter(|(_, it)| it.went_back).map(|(name, _)| *name));
+    let awaited = nodes.iter().flat_map(|(_, it)| it.awaited.iter().map(String::as_str));
+    let awaited: BTreeSet<_> = awaited.collect();
+    let (first, silent) = (awaited.first(), join(awaited.iter().copied()));
+    let (text, next) = match (restored.as_str(), first) {
+        ("", None) => return None,
+        (_, None) => (format!("the disk of {restored} was restored; its repair is under way"), "status"),
+        ("", Some(_)) => (
+            format!(
+                "a disk was restored, and a worker has seen newer data, which {silent} may have; start {silent}, \
+                 which loses nothing; without that machine, `musterctl node remove` loses what only it has"
+            ),
+            "status",
+        ),
+        (_, Some(_)) => (
+            format!(
+                "the disk of {restored} was restored, and {silent} may have newer data and does not answer; start \
+                 {silent}, which loses nothing; or `musterctl recover` removes {silent}, and loses what only it has"
+            ),
+            "recover",
+        ),
+    };
+    Some(Finding { text, node: first.map(|name| (*name).to_owned()), next: Some(next.to_owned()) })
+}
+
+/// One side of a fork.
+#[derive(Default)]
+struct Side<'a> {
+    nodes: BTreeSet<&'a str>,
+    changes: Option<UnsharedChanges>,
+}
+
+/// Describes each fork once, by the node that has the newer data. The restored side has written after it, by the clock.
+pub(crate) fn forks(nodes: &[(&str, &HistoryStatus)]) -> Vec<Finding> {
+    let mut by_newer: BTreeMap<&str, (Option<UnsharedChanges>, Side)> = BTreeMap::new();
+    for (name, status) in nodes {
+        for Fork { node, own, other } in &status.forks {
+            let mut sides = [(*name, *own), (node.as_str(), *other)];
+            sides.sort_by_key(|(name, changes)| (changes.map(|it| it.changed_ms), own.map(|_| *name)));
+            let [(newer, of_newer), (restored, changes)] = sides;
+            let (known, side) = by_newer.entry(newer).or_default();
+            (*known, side.changes) = (of_newer, changes);
+            side.nodes.insert(restored);
+        }
+    }
+    let finding = |(newer, (of_newer, restored)): (&str, (_, Side))| {
+        let other = restored.nodes.first().copied().unwrap_or_default();
+        let (names, since, kept) = (join(restored.nodes), loss(restored.changes), loss(of_newer));
+        let text = format!(
+            "{newer} has newer data, which {names} lost when a disk was restored, and both sides have changes of \
+             their own; `musterctl recover --keep {newer}` loses those of {names} ({since}); `musterctl recover \
+             --keep {other}` loses those of {newer} ({kept})"
+        );
+        Finding::on(newer, text).with_next("recover")
+    };
+    by_newer.into_iter().map(finding).collect()
+}
+
+fn loss(changes: Option<UnsharedChanges>) -> String {
+    changes.map_or_else(
+        || "a node of 0.2.0 does not count them".to_owned(),
+        |UnsharedChanges { etcd_writes, actions, changed_ms }| {
+            let time = UnixMillis::from_millis(changed_ms).to_rfc3339();
+            format!("at least {etcd_writes} writes to etcd and {actions} actions, until {time}")
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(forks: &[(&str, u32, u32)]) -> HistoryStatus {
+        // The side with more writes has written later.
+        let changes = |etcd_writes| {
+            Some(UnsharedChanges { etcd_writes, actions: 0, changed_ms: etcd_writes.into() })
+        };
+        let fork = |(node, own, other): &(&str, u32, u32)| Fork {
+            node: (*node).to_owned(),
+            own: changes(*own),
+            other: changes(*other),
+        };
+        HistoryStatus { forks: forks.iter().map(fork).collect(), ..HistoryStatus::default() }
+    }
+
+    #[test]
+    fn a_fork_is_one_finding_whichever_nodes_report_it() {
+        let restored = status(&[("cp-2", 25, 10)]);
+        let newer = status(&[("cp-1", 10, 25), ("cp-3", 10, 25)]);
+        let all = forks(&[("cp-1", &restored), ("cp-2", &newer), ("cp-3", &restored)]);
+        assert_eq!(all, forks(&[("cp-2", &newer)]));
+        let [Finding { text, node, .. }] = all.as_slice() else { panic!("{all:?}") };
+        assert_eq!(node.as_deref(), Some("cp-2"));
+        assert!(text.contains("--keep cp-2` loses those of cp-1, cp-3 (at least 25 "), "{text}");
+        assert!(text.contains("--keep cp-1` loses those of cp-2 (at least 10 "), "{text}");
+    }
+}

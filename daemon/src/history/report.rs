@@ -1,0 +1,250 @@
+//! What two control-plane nodes tell each other about their histories, and what each finds in the other's report. They
+//! use `muster-hello/1`, because a restored node may have a certificate that no node accepts any more.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_messages::node::{HistoryMark, SignedProgress};
+use muster_state::{ClusterState, LogEnd};
+use muster_transport::endpoint::RpcCaller;
+use muster_types::error::chain;
+use muster_types::etcd::EtcdGeneration;
+use muster_types::{LogIndex, NodeId, PublicKey, Role, Timeline, UnixMillis};
+use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
+use muster_units::units::etcd::{DataEnd, LogComparison, LogEntries, LogTail, NAME};
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::Status;
+use tracing::warn;
+
+use super::step::{Changes, Position};
+use super::witness::Memory;
+use crate::machine::state_dir::StateDir;
+use crate::membership::check::has_certificate;
+use crate::raft::RaftGroup;
+use crate::raft::codec::{decode, encode};
+use crate::status::LocalNode;
+
+/// Time limit for this node's Raft to start, when another node asks.
+const START_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Actions of the audit log that a report lists.
+const MAX_ACTIONS: usize = 32;
+
+/// A node's history.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    /// Its node certificate, for a node whose directory is older than its role.
+    pub(super) chain: Vec<Vec<u8>>,
+    pub(super) position: Position,
+    pub(super) memory: Memory,
+    /// An encoded `HistoryMark`.
+    mark: Vec<u8>,
+    /// The time of its last command.
+    pub(super) changed_at: UnixMillis,
+    /// Index and time of its last actions, the newest first.
+    actions: Vec<(LogIndex, UnixMillis)>,
+    /// Logs of etcd can be compared only within one timeline and one restore.
+    etcd_origin: (Timeline, i64),
+    etcd_tail: Option<LogTail>,
+    /// The leader whose entries it has just rejected.
+    pub(super) rejected: Option<NodeId>,
+    /// It has not compared its history since its start.
+    pub(super) is_starting: bool,
+    pub(super) lost: Option<Timeline>,
+}
+
+/// What a node finds in another one's report.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Verdict {
+    pub(super) conflicts: bool,
+    /// The other one's changes that it lacks. Means nothing without a conflict.
+    pub(super) lacks: Changes,
+}
+
+/// The reply to a report.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Answer {
+    ControlPlane { report: Box<Report>, verdict: Verdict },
+    /// An encoded `SignedProgress`.
+    Worker { witnessed: Vec<u8> },
+}
+
+/// This node's history at one moment.
+pub(super) struct OwnHistory {
+    pub(super) report: Report,
+    /// The state with the whole log.
+    whole: Arc<ClusterState>,
+    etcd: Option<Arc<EtcdLog>>,
+}
+
+struct EtcdLog {
+    data: std::path::PathBuf,
+    end: LogEnd,
+    entries: LogEntries,
+}
+
+impl OwnHistory {
+    /// Reads up to 64 MB of etcd's log.
+    pub(super) async fn read(own: &LocalNode, group: &RaftGroup) -> Result<Self, Status> {
+        let whole = group.state_with_whole_log().await;
+        let whole = whole.map_err(|error| Status::unavailable(error.to_string()))?;
+        let standing = group.standing().borrow().clone();
+        let unit = own.status.get(|node| node.units.get(&NAME).map(|unit| unit.status.clone()));
+        let etcd_runs = unit.as_ref().is_some_and(|unit| unit.pid.is_some());
+        let generation = whole.etcd().node(&group.me()).map(|plan| plan.generation);
+        let etcd = read_etcd(own, generation, etcd_runs).await;
+        let (mark, state) = (group.history_mark().await, group.state());
+        // After a power cut a node may not know that its last entries are committed.
+        let actions = whole.audit().rev().filter(|entry| entry.is_ok()).take(MAX_ACTIONS);
+        let trust = Arc::clone(&own.trust.borrow());
+        let chain = trust.credentials.iter().flat_map(|own| own.chain());
+        let notes = own.history.lock();
+        let position = Position {
+            log: group.log_end(),
+            roles: state.roles_version(),
+            is_leader: group.is_leader(),
+            has_leader: group.has_live_leader(),
+            has_fork: !standing.apart.is_empty(),
+            went_back: notes.went_back,
+            is_held: standing.holds_etcd && !etcd_runs,
+            etcd: generation.zip(etcd.as_ref().map(|etcd| etcd.end)),
+            etcd_serves: unit.is_some_and(|unit| unit.health.is_healthy()),
+        };
+        let report = Report {
+            chain: chain.map(|der| der.to_vec()).collect(),
+            position,
+            memory: Memory::of(&state),
+            mark: mark.encode_to_vec(),
+            changed_at: state.now(),
+            actions: actions.map(|entry| (entry.index, entry.time)).collect(),
+            etcd_origin: (whole.timeline(), whole.restored_revision()),
+            etcd_tail: etcd.as_ref().map(|etcd| etcd.entries.tail()),
+            rejected: group.rejected_leader(),
+            is_starting: standing.surveys == 0,
+            lost: notes.lost.filter(|lost| *lost >= state.timeline()),
+        };
+        Ok(Self { report, whole, etcd })
+    }
+
+    /// Compares the history of `peer` with this one.
+    pub(super) async fn judge(
+        &self,
+        group: &RaftGroup,
+        peer: &NodeId,
+        other: &Report,
+    ) -> Result<Verdict, Status> {
+        let mark = HistoryMark::decode(other.mark.as_slice())
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let etcd = self.compare_etcd(other.etcd_tail.clone()).await?;
+        let rejects = self.report.rejected == Some(*peer) && other.position.is_leader;
+        let conflicts = rejects
+            || group.excludes(peer, &mark).await
+            || (etcd.conflicts && other.etcd_origin == self.report.etcd_origin);
+        let actions = missing_actions(&self.whole, &other.actions);
+        Ok(Verdict { conflicts, lacks: Changes { etcd_writes: etcd.missing_writes, actions } })
+    }
+
+    async fn compare_etcd(&self, tail: Option<LogTail>) -> Result<LogComparison, Status> {
+        let Some(tail) = tail else { return Ok(LogComparison::default()) };
+        let Some(etcd) = self.etcd.clone() else { return Ok(LogEntries::default().compare(&tail)) };
+        if etcd.entries.reaches_back_to(tail.last_committed()) {
+            return Ok(etcd.entries.compare(&tail));
+        }
+        let compare =
+            move || LogEntries::read(&etcd.data, tail.last_committed()).map(|it| it.compare(&tail));
+        let compared = spawn_blocking(compare).await.map_err(|error| unreadable(&error))?;
+        compared.map_err(|error| unreadable(&error))
+    }
+}
+
+fn unreadable(error: &(dyn std::error::Error + 'static)) -> Status {
+    Status::unavailable(chain(error))
+}
+
+/// Counts the actions after the last one that `state` has too.
+fn missing_actions(state: &ClusterState, actions: &[(LogIndex, UnixMillis)]) -> usize {
+    let has = |action: &(LogIndex, UnixMillis)| {
+        state.audit().rev().any(|entry| (entry.index, entry.time) == *action)
+    };
+    actions.iter().take_while(|action| !has(action)).count()
+}
+
+/// Returns `None` if the generation has no data, or they cannot be read. etcd does not start with such data.
+async fn read_etcd(
+    own: &LocalNode,
+    generation: Option<EtcdGeneration>,
+    is_running: bool,
+) -> Option<Arc<EtcdLog>> {
+    let (dir, generation) = (EtcdDir::new(StateDir::etcd_in(&own.paths.state_dir)), generation?);
+    let read = move || -> anyhow::Result<Option<EtcdLog>> {
+        let GenerationState::Intact(record) = dir.generation_state(generation)? else {
+            return Ok(None);
+        };
+        let data = dir.data(generation);
+        let mut entries = LogEntries::read(&data, u64::MAX)?;
+        let (mut term, mut index) = entries.end();
+        // The database of a running etcd cannot be read reliably.
+        if !is_running {
+            let applied = muster_backup::read_applied(&dir.database(generation))?;
+            entries.note_applied(applied.term, applied.index);
+            let end = DataEnd::read(&dir, generation, &record)?;
+            (term, index) = (end.term, end.index);
+        }
+        let end = LogEnd { term, leader: NodeId::default(), index: LogIndex(index) };
+        Ok(Some(EtcdLog { data, end, entries }))
+    };
+    let read = spawn_blocking(read).await.unwrap_or_else(|error| Err(io::Error::from(error).into()));
+    let failed = |error: &anyhow::Error| warn!(error = chain(&**error), "cannot compare etcd's log");
+    read.inspect_err(failed).ok()?.map(Arc::new)
+}
+
+/// Returns true if the holder of `key` is a control-plane node by the directory or by its certificate.
+pub(super) fn is_control_plane(own: &LocalNode, key: &PublicKey, chain: &[Vec<u8>]) -> bool {
+    let trust = Arc::clone(&own.trust.borrow());
+    trust.control_plane().any(|(_, peer)| peer.public_key == *key)
+        || has_certificate(&trust, key, chain.to_vec())
+}
+
+/// Answers the encoded report of another node. Changes nothing; this node's own comparison follows if there is a reason.
+pub(crate) async fn answer(
+    own: &LocalNode,
+    caller: &RpcCaller,
+    report: &[u8],
+) -> Result<Vec<u8>, Status> {
+    let other: Report = decode(report, "report of a history")?;
+    if !is_control_plane(own, &caller.public_key, &other.chain) {
+        return Err(Status::permission_denied(""));
+    }
+    if own.role == Role::Worker {
+        let witnessed = SignedProgress::encode_to_vec(&own.history.lock().witnessed);
+        return Ok(encode(&Answer::Worker { witnessed }));
+    }
+    let group = timeout(START_TIMEOUT, own.status.clone().wait_for_group()).await;
+    let group = group.ok().flatten().ok_or_else(|| Status::unavailable("Raft has not started"))?;
+    if group.state().is_removed(&caller.node_id) {
+        return Err(Status::permission_denied(""));
+    }
+    let history = OwnHistory::read(own, &group).await?;
+    let verdict = history.judge(&group, &caller.node_id, &other).await?;
+    let is_known = group.standing().borrow().apart.contains(&caller.node_id);
+    let is_unknown = caller.role != Some(Role::ControlPlane);
+    let lost = other.lost.filter(|_| !verdict.conflicts && !is_known);
+    let mut notes = own.history.lock();
+    if is_unknown {
+        notes.callers.insert(caller.node_id, caller.remote);
+    }
+    let has_news = verdict.conflicts != is_known || lost > notes.lost || other.is_starting;
+    let remembers_more = other.memory.stored.get(&group.me()) > Some(&group.log_end().index);
+    let needs_repair = remembers_more || other.position.went_back.is_some();
+    if has_news || (notes.went_back.is_none() && needs_repair) {
+        group.request_survey();
+    }
+    notes.lost = notes.lost.max(lost);
+    Ok(encode(&Answer::ControlPlane { report: Box::new(history.report), verdict }))
+}
