@@ -1,61 +1,93 @@
 //! Tells the cluster why this node stops itself. Otherwise it would look like a machine that is gone.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::select_ok;
-use muster_messages::node::RecordEventRequest;
-use muster_services::node::node_client::NodeClient;
-use muster_state::ObservedEvent;
+use muster_messages::hello::RenewRequest;
+use muster_state::command::RecordEvent;
 use muster_state::feature_level::STOP_REASONS;
-use muster_types::FeatureLevel;
+use muster_state::{Command, ObservedEvent};
+use muster_transport::endpoint::{Endpoint, MemberDirectory};
+use muster_types::error::chain;
 use muster_types::text::sanitize_within;
+use muster_types::{NodeId, NodeName, Role};
 use tokio::time::{sleep, timeout};
-use tonic::Code;
-use tracing::warn;
+use tonic::{Code, Status};
 
-use crate::raft::codec::encode;
-use crate::status::LocalNode;
+use crate::raft::RaftGroup;
+use crate::raft::grpc_status::unavailable;
 
 /// Longest time by which the notice delays the exit. It allows for an election, because this node may have led.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause before a node is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(700);
 
-/// Returns false if this node knows that its cluster cannot record the notice. Call it before Raft stops.
-pub(crate) fn is_understood(node: &LocalNode) -> bool {
-    let of_replica = node.status.group().map(|group| group.state().feature_level());
-    let of_view = node.status.cluster_view().map(|view| FeatureLevel::from(view.feature_level));
-    // A replica that has just started is at the first level until it has applied its log.
-    of_replica
-        .max(of_view)
-        .is_none_or(|level| level == FeatureLevel::FIRST || level >= STOP_REASONS)
-}
-
-/// Asks the other control-plane nodes to record the reason. It needs only the endpoint: this node's Raft may be the cause.
-pub(crate) async fn send(node: &LocalNode, reason: &str) {
-    let reason = sanitize_within(reason, ObservedEvent::MAX_STOP_REASON);
-    let event = ObservedEvent::NodeStopped { reason };
-    let request = &RecordEventRequest { event: encode(&event), nonce: rand::random() };
-    let trust = node.trust.borrow().clone();
-    let peers = trust.control_plane().filter(|(_, peer)| peer.name != node.name);
-    let ask = |peer| async move {
-        let mut client = NodeClient::new(node.endpoint.channel(peer));
-        loop {
-            match client.record_event(request.clone()).await {
-                Err(status) if status.code() == Code::Unavailable => sleep(RETRY_INTERVAL).await,
-                answer => return answer,
+/// Asks the other control-plane nodes to record the reason. It needs only this node's key: its Raft or its certificate
+/// may be the cause. The error is for the log.
+pub(crate) async fn send(
+    endpoint: &Endpoint,
+    (me, directory): (&NodeName, &MemberDirectory),
+    reason: &str,
+    limit: Duration,
+) -> Result<(), String> {
+    let stop_reason = sanitize_within(reason, ObservedEvent::MAX_STOP_REASON);
+    let request = RenewRequest { clock_only: true, stop_reason, ..RenewRequest::default() };
+    let mut calls = Vec::new();
+    for (node, peer) in directory {
+        if peer.role == Role::ControlPlane && peer.name != *me {
+            for address in &peer.addresses {
+                calls.push(Box::pin(tell(endpoint, *node, *address, &request)));
             }
         }
-    };
-    let calls: Vec<_> = peers.map(|(id, _)| Box::pin(ask(*id))).collect();
-    if calls.is_empty() || trust.credentials.is_none() {
-        return;
     }
-    let failure = match timeout(TIMEOUT, select_ok(calls)).await {
-        Ok(Ok(_)) => return,
-        Ok(Err(status)) => status.message().to_owned(),
-        Err(_) => "no majority has answered in time".to_owned(),
-    };
-    warn!(reason = failure, "cannot tell the cluster why this node stops");
+    if calls.is_empty() {
+        return Ok(());
+    }
+    let told = timeout(limit, select_ok(calls)).await;
+    told.map_err(|_| "no majority has answered in time".to_owned())?.map(drop)
+}
+
+async fn tell(
+    endpoint: &Endpoint,
+    node: NodeId,
+    address: SocketAddr,
+    request: &RenewRequest,
+) -> Result<(), String> {
+    loop {
+        let session = endpoint.dial_hello(address).await.map_err(|error| chain(&error))?;
+        if session.node_id() != node {
+            return Err(format!("another node has the address {address}"));
+        }
+        match session.client().renew(request.clone()).await {
+            Err(status) if status.code() == Code::Unavailable => sleep(RETRY_INTERVAL).await,
+            answer => return answer.map(drop).map_err(|status| status.message().to_owned()),
+        }
+    }
+}
+
+/// On a control-plane node: records the notice of a member, if it is new and `may_write` allows it.
+pub(crate) async fn record(
+    group: &RaftGroup,
+    node: NodeId,
+    reason: &str,
+    may_write: impl FnOnce() -> bool,
+) -> Result<(), Status> {
+    if group.state().feature_level() < STOP_REASONS {
+        return Err(Status::failed_precondition("the feature level has no reasons for stops"));
+    }
+    let reason = sanitize_within(reason, ObservedEvent::MAX_STOP_REASON);
+    let state = group.recent_state().await.map_err(|error| unavailable(&error))?;
+    // A service manager may start it again and again.
+    if state.stop_reason(&node) == Some(reason.as_str()) {
+        return Ok(());
+    }
+    drop(state);
+    if !may_write() {
+        return Err(Status::resource_exhausted("too many requests from this member"));
+    }
+    let event = ObservedEvent::NodeStopped { reason };
+    let record = RecordEvent { node, event, nonce: rand::random() };
+    group.propose(Command::RecordEvent(record)).await.map(drop).map_err(|error| unavailable(&error))
 }

@@ -35,6 +35,8 @@ pub enum FatalError {
         .0.display()
     )]
     Removed(PathBuf),
+    #[error("this machine is about to take a new identity in {}; start musterd", .0.display())]
+    NewIdentity(PathBuf),
     /// Something that this machine may get later.
     #[error("{0}")]
     Missing(String),
@@ -74,6 +76,7 @@ impl FatalError {
             | Self::Machine(_)
             | Self::Unfit { .. }
             | Self::Removed(_)
+            | Self::NewIdentity(_)
             | Self::StateDir { .. }
             | Self::StateUnavailable { .. }
             | Self::Missing(_) => true,
@@ -99,9 +102,11 @@ impl FatalError {
     /// out, because an operator must read all of it on the machine before acting.
     pub fn stop_reason(&self) -> Option<String> {
         let message = match self {
-            Self::Removed(_) => return None,
+            Self::Removed(_) | Self::NewIdentity(_) => return None,
             Self::Unfit { reason, .. } => (*reason).to_owned(),
             Self::Store(why) => format!("its Raft store has failed: {why}"),
+            // The problems quote the file, which readers of the cluster may not see.
+            Self::Config { .. } => self.to_string(),
             other => chain(other),
         };
         let cause = message.split(REINITIALISE).next()?.lines().next()?;
@@ -123,6 +128,7 @@ impl FatalError {
             | Self::Machine(_)
             | Self::Unfit { .. }
             | Self::Removed(_)
+            | Self::NewIdentity(_)
             | Self::StateDir { .. } => 78,
         })
     }
