@@ -39,6 +39,20 @@ pub fn adopt(
     host: &LabHost,
     options: &[&str],
 ) -> Result<(CommandOutput, Option<String>)> {
+    let (address, file) = (host.ip().to_string(), cluster.config.display().to_string());
+    let line = [&["os", "adopt", &address, "--file", &file, "--insecure"], options].concat();
+    Ok(match maintain(cluster, host, &line)? {
+        (output, Some(MaintenanceAction::Apply { node_file, .. })) => (output, Some(node_file)),
+        (output, _) => (output, None),
+    })
+}
+
+/// Runs `musterctl` while a host serves the maintenance mode. Returns the last request that the host has admitted.
+pub fn maintain(
+    cluster: &LabCluster,
+    host: &LabHost,
+    line: &[&str],
+) -> Result<(CommandOutput, Option<MaintenanceAction>)> {
     let listener = inside(host, || async { Ok(TcpListener::bind((host.ip(), PORT))?) })?;
     listener.set_nonblocking(true)?;
     let admin = cluster.document()?["cluster"]["operators"][0]["publicKey"].clone();
@@ -55,20 +69,16 @@ pub fn adopt(
     let tls = Arc::new(maintenance_server_config(
         IdentityKey::generate().self_signed(SystemTime::UNIX_EPOCH),
     ));
-    let (address, file) = (host.ip().to_string(), cluster.config.display().to_string());
-    let line = [&["os", "adopt", &address, "--file", &file, "--insecure"], options].concat();
     let mut received = None;
     let output = std::thread::scope(|scope| {
-        let command = scope.spawn(|| cluster.ctl_bare(&line));
+        let command = scope.spawn(|| cluster.ctl_bare(line));
         while !command.is_finished() {
             let Ok((socket, _)) = listener.accept() else {
                 std::thread::sleep(Duration::from_millis(20));
                 continue;
             };
             let act = |action, _, _: &mut dyn Transfer| {
-                if let MaintenanceAction::Apply { node_file, .. } = action {
-                    received = Some(node_file);
-                }
+                received = Some(action);
                 Ok("starts".to_owned())
             };
             // A session that only reads the description ends early.

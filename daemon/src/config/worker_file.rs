@@ -93,6 +93,15 @@ pub(crate) fn scrub_copy(path: &Path) -> io::Result<()> {
     replace(path, &text.ok_or(io::ErrorKind::InvalidInput)?)
 }
 
+/// Makes a machine's file, which has `text`, that of a worker with this token.
+pub(crate) fn replace_token(path: &Path, text: &str, token: &Token) -> io::Result<()> {
+    let path = fs::canonicalize(path)?;
+    if [OPERATOR_KEY, LOCAL_CLUSTER].iter().any(|name| path.with_file_name(name).exists()) {
+        return Err(io::Error::other("other nodes need it; give this machine a copy of its own"));
+    }
+    replace(&path, &muster_config::for_workers(text, Some(&token.expose()), &[]))
+}
+
 /// Returns `None` unless a regular file is there and has secrets. A FIFO keeps nothing.
 fn read_without_secrets(path: &Path) -> Option<Zeroizing<String>> {
     fs::metadata(path).ok().filter(fs::Metadata::is_file)?;

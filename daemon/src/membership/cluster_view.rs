@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_gossip::LivenessView;
-use muster_messages::node::ClusterView;
+use muster_messages::node::{ClusterView, ReportRequest};
 use muster_pki::CertificateDer;
 use muster_transport::endpoint::{ClusterTrust, Endpoint, MemberDirectory};
+use muster_types::address::address_strings;
 use muster_types::{NodeId, Timeline};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -98,10 +99,17 @@ impl ClusterViewWatcher {
         let mut next_apply = Instant::now();
         let mut is_due = false;
         loop {
-            if let Some(ReceivedView { view, registry }) = next.take() {
+            if let Some(ReceivedView { mut view, registry }) = next.take() {
                 if !self.is_up_to_date(&view, &registry) {
                     return Err(tonic::Status::aborted("its view is older than the last one"));
                 }
+                // A control-plane node before 0.3.0 shows only the addresses.
+                view.own_record.get_or_insert_with(|| ReportRequest {
+                    addresses: registry
+                        .get(&self.me)
+                        .map_or_default(|own| address_strings(&own.addresses)),
+                    ..ReportRequest::default()
+                });
                 let view = Arc::new(view);
                 self.status.set_cluster_view(Arc::clone(&view));
                 self.status.set_connected(true);

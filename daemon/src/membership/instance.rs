@@ -1,53 +1,57 @@
-//! Shows a control-plane node regularly that this start of `musterd` runs. If another machine has a copy of
-//! the state directory, that node notices both: see [`crate::status::instances`].
+//! Shows a control-plane node regularly that this start of `musterd` runs. If another machine has a copy of the state
+//! directory, that node notices both ([`crate::status::instances`]), and one of them gives way. This finds the twins
+//! that a start has missed, such as across a partition.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_messages::node::ReportRequest;
-use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::NodeId;
-use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
+use tracing::error;
 
 use super::report::send_report;
+use super::twins::{self, Twin, TwinSearch};
+use crate::machine::home;
+use crate::status::LocalNode;
 
 /// Interval between two calls, and its growth with each member.
 const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(10);
 
-/// Shows this instance of node `me` until `stop`.
-pub async fn run(
-    endpoint: Endpoint,
-    trust: watch::Receiver<Arc<ClusterTrust>>,
-    (me, instance): (NodeId, u64),
-    stop: CancellationToken,
-) {
-    let mut received = 0;
-    while !stop.is_cancelled() {
-        let (peers, members) = {
-            let trust = trust.borrow();
-            (peers(&trust, me), u32::try_from(trust.directory.len()).unwrap_or(u32::MAX))
-        };
-        let request = ReportRequest { instance, received, ..ReportRequest::default() };
-        let sent = stop.run_until_cancelled(send_report(&endpoint, peers, request)).await;
-        if let Some(Some(reply)) = sent {
-            received = reply.number;
-        }
-        let interval = INTERVAL + INTERVAL_PER_MEMBER.saturating_mul(members);
-        stop.run_until_cancelled(sleep(interval)).await;
-    }
+/// Shows this instance of node `me`. Returns once it must give way, and has recorded that. `former` has the addresses
+/// that the node had before this start.
+pub async fn until_outranked(node: Arc<LocalNode>, me: NodeId, former: Vec<SocketAddr>) {
+    let Twin { address, .. } = wait_for_twin(&node, me, &former).await;
+    error!(%address, "another machine runs as this node; stopping, with the pods");
+    let record = spawn_blocking(move || home::record_twin(&node.paths.state_dir, address));
+    record.await.ok(); // after a panic, the next start finds the twin again
 }
 
-/// Returns the control-plane nodes to call, in an order that depends on the identity only. So both machines with
-/// one identity begin with the same one.
-fn peers(trust: &ClusterTrust, me: NodeId) -> Vec<NodeId> {
-    let mut peers: Vec<_> =
-        trust.control_plane().map(|(id, _)| *id).filter(|id| *id != me).collect();
-    if !peers.is_empty() {
-        let first = usize::from(me.as_bytes()[0]) % peers.len();
-        peers.rotate_left(first);
+async fn wait_for_twin(node: &LocalNode, me: NodeId, former: &[SocketAddr]) -> Twin {
+    let (instance, mut received) = (node.presence.instance, 0);
+    loop {
+        let trust = Arc::clone(&node.trust.borrow());
+        let witnesses = twins::witnesses(&trust.directory, me);
+        // The only control-plane node has no witness.
+        let mut suspects = if witnesses.is_empty() { former.to_vec() } else { Vec::new() };
+        let request = ReportRequest { instance, received, ..ReportRequest::default() };
+        if let Some(reply) = send_report(&node.endpoint, witnesses, request).await {
+            received = reply.number;
+            suspects.extend(reply.other_address.parse::<SocketAddr>());
+        }
+        let (endpoint, directory) = (&node.endpoint, &trust.directory);
+        if !suspects.is_empty()
+            && let Some(twin) =
+                (TwinSearch { endpoint, directory, me, instance }).find(&suspects).await
+            && twin.outranks(&node.presence)
+        {
+            return twin;
+        }
+        let members = u32::try_from(directory.len()).unwrap_or(u32::MAX);
+        drop(trust);
+        sleep(INTERVAL + INTERVAL_PER_MEMBER.saturating_mul(members)).await;
     }
-    peers
 }

@@ -10,6 +10,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::{NodeName, Subnet};
 
+use super::identity_command::IdentityCommand;
 use crate::pki::operator_reset::Reset;
 use crate::process::version::VERSION;
 
@@ -73,6 +74,9 @@ pub enum MusterdCommand {
         purge: bool,
     },
     Firewall(FirewallOptions),
+    /// Decide about a machine that has the disk of a member, or a copy of it
+    #[command(subcommand)]
+    Identity(IdentityCommand),
     /// Write the man pages into a directory, for packages
     #[command(hide = true)]
     Man {

@@ -1,14 +1,28 @@
 //! Members that run on two machines: their state directory was copied. Each start of `musterd` has a random
 //! instance number. Members repeat it at a control-plane node, together with the last number that the node gave
 //! them. So each call proves that the instance ran after that number was given, however late the call arrives.
-//! Two instances of which each ran after the other was known are two machines.
+//! Two instances of which each ran after the other was known are two machines. A machine that does not start
+//! for that reason is *held*, and says so.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use muster_messages::hello::Presence;
+use muster_transport::limits::ConcurrencyLimiter;
 use muster_types::NodeId;
+
+use crate::process::clock;
+
+/// Interval at which a held machine calls.
+pub(crate) const HOLD_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Time for which it is reported after a call. A round takes longer while a node is silent.
+const HOLD_TIME: Duration = Duration::from_secs(15);
+
+/// Held machines that are kept. A template of a member may have many clones.
+const MAX_HELD: usize = 64;
 
 /// Time for which a copy is reported after the last call of either machine. Longer than the longest
 /// interval between calls.
@@ -16,13 +30,25 @@ const REPORT_TIME: Duration = Duration::from_mins(4);
 
 /// Instances that called this node.
 #[derive(Debug)]
-pub struct CallerInstances(Mutex<Table>);
+pub struct CallerInstances {
+    table: Mutex<Table>,
+    /// Limits the searches that this node makes for a member and its twin.
+    pub(crate) probes: ConcurrencyLimiter<NodeId>,
+}
+
+/// Describes a start of `musterd` that happens now.
+pub(crate) fn new_presence() -> Presence {
+    let started_ms = clock::now_millis().as_millis();
+    Presence { instance: rand::random::<u64>().max(1), started_ms, is_at_home: false }
+}
 
 #[derive(Debug)]
 struct Table {
     /// The number given last. Starts at random, so that numbers of this node's last start are unknown.
     last: u64,
     members: BTreeMap<NodeId, Vec<Instance>>,
+    /// The last call of each held machine.
+    held: BTreeMap<(NodeId, SocketAddr), Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,14 +71,60 @@ impl Instance {
     }
 }
 
+impl Table {
+    fn forget_holds(&mut self, now: Instant) {
+        self.held.retain(|_, called| now.saturating_duration_since(*called) < HOLD_TIME);
+    }
+}
+
 impl Default for CallerInstances {
     fn default() -> Self {
         let last = u64::from(rand::random::<u32>()) + 1;
-        Self(Mutex::new(Table { last, members: BTreeMap::new() }))
+        let table = Table { last, members: BTreeMap::new(), held: BTreeMap::new() };
+        Self { table: Mutex::new(table), probes: ConcurrencyLimiter::per_key(2) }
     }
 }
 
 impl CallerInstances {
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the address of another instance that has called from elsewhere since the last call of this one.
+    pub(crate) fn other_address(
+        &self,
+        member: &NodeId,
+        id: u64,
+        own: SocketAddr,
+    ) -> Option<SocketAddr> {
+        let latest = *self.lock().members.get(member)?.last()?;
+        (latest.id != id && latest.address != own).then_some(latest.address)
+    }
+
+    /// Returns the addresses from which the instances of a member have called.
+    pub(crate) fn addresses(&self, member: &NodeId) -> Vec<SocketAddr> {
+        self.lock().members.get(member).into_iter().flatten().map(|one| one.address).collect()
+    }
+
+    /// Records the call of a held machine. If that has run as the member, it does so no more.
+    pub(crate) fn record_hold(&self, member: NodeId, machine: SocketAddr, now: Instant) {
+        let mut table = self.lock();
+        table.forget_holds(now);
+        if table.held.len() < MAX_HELD || table.held.contains_key(&(member, machine)) {
+            table.held.insert((member, machine), now);
+        }
+        if let Some(known) = table.members.get_mut(&member) {
+            known.retain(|instance| instance.address.ip() != machine.ip());
+        }
+    }
+
+    /// Returns the machines that are held, each with the member whose disk it has.
+    pub(crate) fn held(&self, now: Instant) -> Vec<(NodeId, SocketAddr)> {
+        let mut table = self.lock();
+        table.forget_holds(now);
+        table.held.keys().copied().collect()
+    }
+
     /// Records a call of an instance of `member`, which has received `received`. Returns the next number.
     pub fn record(
         &self,
@@ -62,7 +134,7 @@ impl CallerInstances {
         address: SocketAddr,
         now: Instant,
     ) -> u64 {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.lock();
         table.last += 1;
         let given = table.last;
         let known = table.members.entry(member).or_default();
@@ -82,7 +154,7 @@ impl CallerInstances {
 
     /// Returns the members that two machines claim to be, with the address of each machine.
     pub fn copied(&self, now: Instant) -> BTreeMap<NodeId, [SocketAddr; 2]> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.lock();
         let is_recent =
             |instance: &Instance| now.saturating_duration_since(instance.called) < REPORT_TIME;
         table.members.retain(|_, known| known.iter().any(is_recent));
@@ -131,6 +203,27 @@ mod tests {
         assert_eq!(calls(&[1, 1, 2, 2, 3, 3, 4]), [false; 7]);
         // The last call of 1, made before 2 started, arrives after the first ones of 2.
         assert_eq!(calls(&[1, 1, 2, 2, 1, 2, 2, 2]), [false; 8]);
+    }
+
+    #[test]
+    fn each_twin_hears_of_the_other_until_one_is_held() {
+        let (instances, member, now) =
+            (CallerInstances::default(), NodeId::from_bytes([1; 32]), Instant::now());
+        let address = |id: u8| SocketAddr::from(([192, 0, 2, id], 50_000));
+        let mut received = [0; 3];
+        let heard = [1, 1, 2, 2, 1, 2, 1].map(|id: u8| {
+            let other = instances.other_address(&member, id.into(), address(id));
+            let last = &mut received[usize::from(id)];
+            *last = instances.record(member, id.into(), *last, address(id), now);
+            other
+        });
+        let (one, two) = (Some(address(1)), Some(address(2)));
+        assert_eq!(heard, [None, None, one, None, two, one, two]);
+        assert_eq!(instances.copied(now).len(), 1);
+        instances.record_hold(member, address(2), now);
+        assert!(instances.copied(now).is_empty());
+        assert_eq!(instances.held(now), [(member, address(2))]);
+        assert_eq!(instances.held(now + HOLD_TIME), []);
     }
 
     #[test]

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_config::{ConfigProblem, HostConfig};
+use muster_messages::hello::Presence;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
 use muster_types::{NodeName, Role};
 use muster_units::logs::ProcessLog;
 use muster_units::units::UnitName;
 use tokio::sync::watch;
 
-use super::instances::CallerInstances;
+use super::instances::{CallerInstances, new_presence};
+use super::history::SharedHistoryNotes;
 use super::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
 use super::unit_orders::UnitOrders;
 use super::{NodeStatus, StatusReader};
@@ -38,8 +40,11 @@ pub struct LocalNode {
     pub kept_settings: KeptSettings,
     /// Logs by the name of their unit.
     pub logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
+    /// This start of `musterd`, as another machine with its key sees it.
+    pub presence: Presence,
     /// Instances of members that called this node.
     pub instances: CallerInstances,
+    pub history: SharedHistoryNotes,
     /// The machine's settings in the `node.yaml` that this node has started with.
     pub own_host: HostConfig,
     /// The blanks in that file.
@@ -68,7 +73,9 @@ impl LocalNode {
             status,
             orders: UnitOrders::default(),
             logs: Mutex::default(),
+            presence: new_presence(),
             instances: CallerInstances::default(),
+            history: SharedHistoryNotes::default(),
             own_host: HostConfig::default(),
             blanks: Vec::new(),
             config_file: std::path::PathBuf::new(),

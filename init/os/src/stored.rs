@@ -13,7 +13,7 @@ use muster_pki::token::{Token, TokenId};
 use muster_types::{NodeName, OperatorKey, OperatorRole};
 use serde::{Deserialize, Serialize};
 
-use crate::hardware::machine_ids;
+use crate::hardware::{links, machine_ids};
 use crate::paths::{BUNDLED, CONFIG};
 use crate::protection_choice::check_beside_encryption;
 use crate::run::{read_optional, read_text, write_file};
@@ -21,6 +21,8 @@ use crate::run::{read_optional, read_text, write_file};
 pub const NODE_FILE: &str = "node.yaml";
 /// The node's name, once it is chosen.
 pub const NAME: &str = "name";
+/// The MAC addresses of the machine that has stored [`NAME`]. The copy of a template chooses its own name.
+const NAMED_FOR: &str = "named-for";
 /// The last settings of the cluster's configuration that did not cut the node off.
 const CLUSTER_SETTINGS: &str = "cluster.json";
 /// The digest of the settings that did.
@@ -46,6 +48,22 @@ pub fn path(name: &str) -> PathBuf {
 
 pub fn write(name: &str, text: &str) -> Result<()> {
     write_file(path(name), text, PRIVATE_MODE)
+}
+
+/// Stores the name of this machine.
+pub fn keep_name(name: &NodeName) -> Result<()> {
+    write(NAME, name.as_str())?;
+    write(NAMED_FOR, &own_macs().join("\n"))
+}
+
+fn own_macs() -> Vec<String> {
+    links().into_iter().map(|link| link.mac).collect()
+}
+
+/// Returns true if both machines have MAC addresses, and share none.
+fn is_named_for_another(recorded: &str, own: &[String]) -> bool {
+    let is_own = |mac: &str| own.iter().any(|own| own == mac);
+    !recorded.is_empty() && !own.is_empty() && !recorded.lines().any(is_own)
 }
 
 /// Returns true if the node has joined a cluster. A state that cannot be read may be that of a member.
@@ -185,7 +203,11 @@ impl MachineDefinition {
     pub fn name(&self) -> Result<Option<NodeName>> {
         let stored = read_optional(path(NAME))?.and_then(|name| name.trim().parse().ok());
         let given = self.document()?.hostname();
-        Ok(if is_member() { stored.or(given) } else { given.or(stored) })
+        if is_member() {
+            return Ok(stored.or(given));
+        }
+        let is_copy = is_named_for_another(&read_text(path(NAMED_FOR)), &own_macs());
+        Ok(given.or(stored.filter(|_| !is_copy)))
     }
 
     /// Returns the configuration under its name, or else under that of its hardware.
@@ -304,6 +326,14 @@ pub fn check_same_member(before: &NodeConfig, after: &NodeConfig) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_machine_without_any_of_the_recorded_cards_gives_up_the_stored_name() {
+        let own = ["a", "b"].map(str::to_owned);
+        assert!(is_named_for_another("c\nd", &own));
+        assert!(!is_named_for_another("c\nb", &own));
+        assert!(!is_named_for_another("", &own) && !is_named_for_another("c", &[]));
+    }
 
     #[test]
     fn a_disk_is_dropped_only_by_a_list_that_begins_to_omit_it() {

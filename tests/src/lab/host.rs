@@ -39,6 +39,10 @@ pub enum AddressFamilies {
     Both,
 }
 
+/// Runs a command with the UUID in the file `$0`. The real machine may have no DMI to mount it over.
+const WITH_UUID: &str = "mount -t tmpfs tmpfs /sys/class; ln -s ../devices/virtual/net /sys/class/net; \
+    mkdir -p /sys/class/dmi/id; cp \"$0\" /sys/class/dmi/id/product_uuid; exec \"$@\"";
+
 /// Machine of the lab.
 #[derive(Debug, Clone)]
 pub struct LabHost {
@@ -145,11 +149,23 @@ impl LabHost {
             .args(["unshare", "--uts", "sh", "-c"])
             .arg("hostname \"$0\" && exec \"$@\"")
             .arg(&self.name);
+        if self.uuid_file().exists() {
+            command.args(["unshare", "--mount", "sh", "-ec", WITH_UUID]).arg(self.uuid_file());
+        }
         if self.clock().exists() {
             command.arg("env").args(fake_clock(&self.clock()).into_iter().flatten());
         }
         command.arg(program.as_ref());
         command
+    }
+
+    /// Gives this host a mainboard with another UUID, for the processes that start later.
+    pub fn replace_mainboard(&self) -> Result<()> {
+        Ok(std::fs::write(self.uuid_file(), std::fs::read("/proc/sys/kernel/random/uuid")?)?)
+    }
+
+    fn uuid_file(&self) -> PathBuf {
+        self.dir.join("product_uuid")
     }
 
     /// Like [`Self::command`], for a program that reads neither its host name nor /sys. Its start is cheaper.

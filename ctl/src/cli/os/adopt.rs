@@ -4,9 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_os::maintenance::client::Provenance;
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
-use muster_os::maintenance::proof::{image_key, machine_key};
 use muster_os::stored::hardware_name;
 
 use super::error::OsError;
@@ -73,13 +71,9 @@ impl Adopt {
                 );
             }
             let session = machine.open_as(role)?;
-            let id = match session.provenance(&machine.operator) {
-                Some(Provenance::Machine { id, .. }) => id,
-                _ => ids.first().cloned().unwrap_or_default(),
-            };
             let action = MaintenanceAction::Apply {
                 node_file,
-                image_key: machine_key(&image_key(&machine.operator), &id, role),
+                image_key: machine.key_for(&session, role),
                 image: release.iter().flat_map(OsRelease::files).collect(),
                 refuses_removals: !self.yes,
             };

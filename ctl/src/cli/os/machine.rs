@@ -9,7 +9,7 @@ use clap::Args;
 use muster_os::maintenance::PORT;
 use muster_os::maintenance::client::{CallerSecrets, MaintenanceSession, Provenance};
 use muster_os::maintenance::messages::{MachineDescription, MaintenanceAction, Reply, Transfer};
-use muster_os::maintenance::proof::normalize_code;
+use muster_os::maintenance::proof::{image_key, machine_key, normalize_code};
 use muster_os::recovery::DiskSecret;
 use muster_os::run::reason;
 use muster_os::status::StateCode;
@@ -158,6 +158,16 @@ impl MaintainedMachine {
             Some(_) => Ok(session),
             None => Err(OsError::Unproven(self.address)),
         }
+    }
+
+    /// Returns the key with which the machine of this session is to prove itself in a role. It is for the hardware that
+    /// the machine has proved, if it has.
+    pub(super) fn key_for(&self, session: &MaintenanceSession, role: Role) -> String {
+        let id = match session.provenance(&self.operator) {
+            Some(Provenance::Machine { id, .. }) => id,
+            _ => session.machine().hardware_ids().into_iter().next().unwrap_or_default(),
+        };
+        machine_key(&image_key(&self.operator), &id, role)
     }
 
     /// Tells the operator which node this is, and what it does. An address alone is easily mistyped.

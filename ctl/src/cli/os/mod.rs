@@ -3,6 +3,7 @@
 mod adopt;
 mod discover;
 mod error;
+mod identity;
 mod image;
 mod machine;
 mod node_file;
@@ -29,6 +30,9 @@ pub(crate) enum OsCommand {
     Image(image::Image),
     Adopt(Adopt),
     Config(node_file::ReplaceNodeFile),
+    /// Decide about a machine that has the disk of a member, or a copy of it
+    #[command(subcommand)]
+    Identity(identity::IdentityCommand),
     RecoveryKey(recovery::NewRecoveryKey),
     Unlock(recovery::Unlock),
     #[command(flatten)]
@@ -52,6 +56,7 @@ impl OsCommand {
             Self::Image(image) => image.run(context(), api, out).await,
             Self::Adopt(adopt) => adopt.run(&mut api()?, out).await,
             Self::Config(replace) => replace.run(&mut api()?, out).await,
+            Self::Identity(identity) => identity.run(&mut api()?, out).await,
             Self::RecoveryKey(new) => new.run(out),
             Self::Unlock(unlock) => unlock.run(out),
             Self::Repair(repair) => repair.run(&context()?, out),

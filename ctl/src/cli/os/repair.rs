@@ -28,6 +28,15 @@ pub(crate) struct TargetMachine {
     access: MachineAccessOptions,
 }
 
+impl TargetMachine {
+    pub(super) fn reach(
+        self,
+        context: &ClusterContext,
+    ) -> Result<MaintainedMachine, CommandFailure> {
+        MaintainedMachine::new(self.address, self.access, context)
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepairCommand {
     /// Show the end of the journal of a machine in maintenance mode
@@ -56,7 +65,7 @@ pub(crate) enum RepairCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Let a node start that is fenced, or held back for its newer data; read docs/guide/recovery.md first
+    /// Let a node start that a recovery has fenced; read docs/guide/recovery.md first
     #[command(after_help = "Examples:\n  musterctl os unblock 10.0.0.11")]
     Unblock {
         #[command(flatten)]
@@ -103,8 +112,7 @@ impl RepairCommand {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let (mut target, mut saved) = (None, None);
-        let reach =
-            |TargetMachine { address, access }| MaintainedMachine::new(address, access, context);
+        let reach = |target: TargetMachine| target.reach(context);
         let (machine, action) = match self {
             Self::Unblock { machine, yes } => {
                 let machine = reach(machine)?;

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
-use muster_messages::node::ClusterView;
-use muster_types::LogIndex;
+use muster_messages::node::{ClusterView, ReportRequest};
+use muster_types::address::address_strings;
+use muster_types::{LogIndex, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
@@ -15,7 +16,7 @@ use tonic::Status;
 use super::view_history::ViewHistory;
 use crate::process::throttle;
 use crate::raft::RaftGroup;
-use muster_state::{ClusterState, view};
+use muster_state::{ClusterState, Member, view};
 
 /// Time without a leader after which a node sends its watchers to another one. Also the interval of that check.
 const MAX_LEADERLESS: Duration = Duration::from_secs(5);
@@ -105,11 +106,36 @@ pub(super) struct Watcher {
     /// Earliest time of the next view, unless a node is removed. The cache's own delay is not enough:
     /// each new watcher updates the cache.
     not_before: Instant,
+    /// The member that watches, and its entry in the last view that was returned.
+    member: Option<NodeId>,
+    record: Option<Member>,
+}
+
+/// Returns true if two entries agree in all that a worker reports. It runs for each watcher at each change of the state.
+fn has_same_report(one: &Member, other: &Member) -> bool {
+    (&one.addresses, &one.version, one.config_version, &one.releases)
+        == (&other.addresses, &other.version, other.config_version, &other.releases)
+}
+
+fn recorded_report(member: &Member) -> ReportRequest {
+    ReportRequest {
+        addresses: address_strings(&member.addresses),
+        version: member.version.to_string(),
+        releases: member.releases.iter().map(|release| release.as_bytes().to_vec()).collect(),
+        config_version: member.config_version.0,
+        ..ReportRequest::default()
+    }
 }
 
 impl Watcher {
     pub(super) fn new(states: watch::Receiver<Arc<ClusterState>>, cache: Arc<ViewCache>) -> Self {
-        Self { states, cache, last: None, removed: 0, not_before: Instant::now() }
+        let not_before = Instant::now();
+        Self { states, cache, last: None, removed: 0, not_before, member: None, record: None }
+    }
+
+    /// Adds the cluster's record of this member to the views. Only that member hears of a change of it.
+    pub(super) fn of(self, member: NodeId) -> Self {
+        Self { member: Some(member), ..self }
     }
 
     /// Returns the first view of a founded cluster, then each view that differs from the last. A
@@ -125,13 +151,18 @@ impl Watcher {
                 let CachedView { view, history, index, next_update } =
                     self.cache.get(&state, self.last.is_none());
                 let is_known = self.last.as_ref().is_some_and(|(last, _)| Arc::ptr_eq(last, &view));
-                if !is_known && !view.cluster_id.is_empty() {
+                let record = self.member.and_then(|member| state.member(&member));
+                let is_same = |(now, sent)| has_same_report(now, sent);
+                let knows_record = record.zip(self.record.as_ref()).is_none_or(is_same);
+                if !(is_known && knows_record || view.cluster_id.is_empty()) {
+                    self.record = record.cloned();
                     let last = self.last.replace((Arc::clone(&view), index));
                     self.removed = removed;
                     self.not_before = now + throttle::view_delay(view.members.len());
                     let delta = last.and_then(|(_, index)| history.delta_after(index));
                     let view = delta.unwrap_or_else(|| ClusterView::clone(&view));
-                    return Some(ClusterView { index: index.0, ..view });
+                    let own_record = record.map(recorded_report);
+                    return Some(ClusterView { index: index.0, own_record, ..view });
                 }
                 next_update
             };
@@ -167,6 +198,34 @@ mod tests {
             address: None,
             is_denial: false,
         })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_member_itself_gets_a_view_when_its_record_changes() {
+        let mut replica = TestReplica::founded(3);
+        replica.done(Command::Admit(admit(4, Role::Worker)));
+        let (states, seen) = watch::channel(Arc::new(replica.state.clone()));
+        let cache = Arc::new(ViewCache::default());
+        let [mut own, mut other] =
+            [4, 1].map(|number| Watcher::new(seen.clone(), Arc::clone(&cache)).of(id(number)));
+        own.next().await.unwrap();
+        other.next().await.unwrap();
+        replica.done(Command::Report(muster_state::command::MemberReport {
+            node: id(4),
+            addresses: replica.state.member(&id(4)).unwrap().addresses.clone(),
+            version: "9.9.9".into(),
+            feature_level: None,
+            config_version: muster_types::ConfigVersion::FIRST,
+            etcd: None,
+            checkpoint: None,
+            releases: std::collections::BTreeSet::new(),
+        }));
+        states.send_replace(Arc::new(replica.state.clone()));
+        tokio::time::advance(throttle::MAX_DELAY).await;
+        let view = own.next().await.unwrap();
+        assert!(view.is_delta && view.members.is_empty());
+        assert_eq!(view.own_record.unwrap().version, "9.9.9");
+        assert!(other.next().now_or_never().is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 use muster_types::NodeName;
 
+use crate::machine::chosen_name::ChosenName;
 use crate::process::fatal::FatalError;
 
 /// Host names of a machine that has no name of its own yet: empty, the kernel's default, and the one
@@ -28,6 +29,12 @@ pub(super) enum NameChoice {
 }
 
 impl NameSources {
+    /// Puts the name of a former clone in the place of its original's.
+    pub(super) fn with(self, chosen: Option<ChosenName>) -> Self {
+        let chosen = chosen.filter(|chosen| chosen.replaces(self.given.as_ref(), &self.host));
+        Self { given: chosen.map(|chosen| chosen.name).or(self.given), ..self }
+    }
+
     /// Returns the name to read the configuration of a node with that is no member.
     pub(super) fn provisional(&self) -> Option<NodeName> {
         self.given.clone().or_else(|| self.host.parse().ok())

@@ -1,5 +1,5 @@
 //! Detection of duplicate identities: two machines with one key, because a disk was copied. Each
-//! would sign for both. A node that sees them founds, signs and joins nothing until one is wiped.
+//! would sign for both. A node that sees them founds, signs and joins nothing until one has another key.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,8 @@ pub(super) const DUPLICATE_TTL: Duration = Duration::from_secs(10);
 pub(super) struct DuplicateIdentity {
     machines: String,
     seen: Instant,
+    /// One of the machines is this node.
+    is_own: bool,
 }
 
 impl FormationPlanner {
@@ -44,8 +46,13 @@ impl FormationPlanner {
         };
         let Some(known) = known else { return false };
         let machines = format!("{} and {}", describe(known), describe(candidate));
-        self.duplicate_identity = Some(DuplicateIdentity { machines, seen: now });
+        self.duplicate_identity = Some(DuplicateIdentity { machines, seen: now, is_own });
         is_own
+    }
+
+    /// Returns true if the last duplicate was one of this node.
+    pub(crate) fn has_met_twin(&self) -> bool {
+        self.duplicate_identity.as_ref().is_some_and(|found| found.is_own)
     }
 
     /// Describes the two machines with one identity, and what to do about it.
@@ -55,8 +62,8 @@ impl FormationPlanner {
             found.filter(|found| now.saturating_duration_since(found.seen) < DUPLICATE_TTL)?;
         Some(format!(
             "{} to have an identity each: the disk of one is a copy of the other's, with its \
-             identity.key; wipe the state directory of the copy \
-             (Muster OS: `musterctl os wipe`, then `apply-config`)",
+             identity.key; if that lasts, stop musterd on the copy and run `musterd identity new` \
+             (Muster OS: `musterctl os identity new ADDRESS --code`)",
             found.machines
         ))
     }

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read, Write};
 
-use muster_types::OperatorKey;
+use muster_types::{NodeName, OperatorKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +87,16 @@ pub enum MaintenanceAction {
     Reboot,
     /// Delete the files that keep a node with newer data, or a fenced one, from starting.
     Unblock,
+    /// Let the member start on this machine. The key is that for its present hardware.
+    KeepIdentity {
+        image_key: String,
+    },
+    /// Erase the member's state, and join as a new worker with this token.
+    NewIdentity {
+        image_key: String,
+        token: String,
+        name: Option<NodeName>,
+    },
     /// Send the database of etcd, or the newest saved snapshot: its size in eight bytes, then its bytes.
     Backup {
         snapshot: bool,
@@ -124,6 +134,8 @@ impl std::fmt::Debug for MaintenanceAction {
             Self::WipeDisk { .. } => "describe disk",
             Self::Reboot => "reboot",
             Self::Unblock => "unblock",
+            Self::KeepIdentity { .. } => "identity keep",
+            Self::NewIdentity { .. } => "identity new",
             Self::Backup { .. } => "backup",
             Self::Repair(action) => return action.fmt(f),
             Self::RecoverAdmin { .. } => "recover-admin",

@@ -1,12 +1,10 @@
 //! Disks that are copied or restored together with the identity on them.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
 use muster_tests::lab::run;
-use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, scenario, until};
 use musterd::machine::identity;
 use musterd::machine::state_dir::StateDir;
@@ -19,27 +17,15 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// These disks have no record of their machine, so only the meeting of the two shows the copy.
 #[test]
-fn machines_with_one_identity_found_nothing_and_name_each_other_until_one_is_wiped() {
+fn founders_with_one_identity_take_one_each_and_found_one_cluster() {
     scenario("birth-copied-disk", |lab| {
-        let mut founders = Founders::plan(lab, &ClusterPlan::of(4).expect(3))?;
-        let state =
-            |founders: &Founders, name: &str| founders.cluster.node(name).host.dir().join("state");
-        let (first, second) = (state(&founders, "cp-1"), state(&founders, "cp-2"));
-        copy(&first, &second)?;
+        let mut founders = Founders::plan(lab, &ClusterPlan::of(3))?;
+        let state = |name: &str| founders.cluster.node(name).host.dir().join("state");
+        copy(&state("cp-1"), &state("cp-2"))?;
         founders.cluster.start_all()?;
-        let all = founders.ranked.clone();
-        founders.await_waiting_for(&all, "to have an identity each")?;
-        always("nothing is founded", Duration::from_secs(4), || {
-            match founders.cluster_ids_on_disk() {
-                Ok(clusters) if clusters.is_empty() => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })?;
-        founders.cluster.kill("cp-2")?;
-        std::fs::remove_dir_all(&second)?;
-        identity::open(&StateDir::open(&second)?, false)?;
-        founders.cluster.start("cp-2")?;
+        founders.cluster.until_complete()?;
         founders.all_healthy()
     });
 }

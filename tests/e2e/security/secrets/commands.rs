@@ -55,6 +55,8 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("os recovery-key DIR/recovery-FORM", &[0]),
     ("os unlock 127.0.0.1:1 --recovery-key DIR/recovery-FORM", &[4]),
     ("os unblock 127.0.0.1:1 --yes", &[4]),
+    ("os identity keep 127.0.0.1:1", &[4]),
+    ("os identity new 127.0.0.1:1 --yes", &[4]),
     ("os backup 127.0.0.1:1 DIR/backup-FORM", &[4]),
     ("os space 127.0.0.1:1", &[4]),
     ("os free 127.0.0.1:1 --logs --yes", &[4]),

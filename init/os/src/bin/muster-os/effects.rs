@@ -22,7 +22,7 @@ pub(crate) fn perform(machine: &Machine, effect: Effect, upload: Option<&Path>) 
     let system = || machine.system.as_ref().context("it does not run from its disk");
     let carry_out = || -> Result<(), Failure> {
         match &effect {
-            Effect::StoreName(name) => stored::write(stored::NAME, name.as_str())?,
+            Effect::StoreName(name) => stored::keep_name(name)?,
             Effect::SetArguments => {
                 guard::synchronize(system()?.booted, guard::wanted_arguments(), false)?;
             }
@@ -74,7 +74,7 @@ fn hand_over(path: &str) -> Result<(), Failure> {
 
 fn start(machine: &Machine, system: &SystemDisk) -> Result<(), Failure> {
     let config = MachineDefinition::stored()?.config()?;
-    stored::write(stored::NAME, config.name.as_str())?;
+    stored::keep_name(&config.name)?;
     rustix::system::sethostname(config.name.as_str().as_bytes())
         .context("cannot set the host name")?;
     machine.update_seed(|seed| dedicate(seed, &config))?;

@@ -7,6 +7,7 @@ mod boot_entries;
 mod console;
 mod effects;
 mod facts;
+mod identity;
 mod links;
 mod listeners;
 mod machine;

@@ -26,8 +26,8 @@ use crate::machine::{
     Machine, Progress, STORAGE_PROBLEM, check_new, installed_disk, is_live, member_config, now,
     run_file, store,
 };
-use crate::recovery;
 use crate::step::{Effect, Phase};
+use crate::{identity, recovery};
 
 /// Directory in memory for an image that is sent.
 const UPLOAD: &str = "/var/tmp/image";
@@ -115,14 +115,7 @@ pub(crate) fn carry_out(
         MaintenanceAction::Logs { previous } => {
             request.clear(ActionEffect::Reads).and_then(|_| journal(previous))
         }
-        MaintenanceAction::Reboot => {
-            request.take_down(ActionEffect::Reboots)?;
-            let installed = installed_disk().filter(|_| is_live());
-            let plain = || Phase::MustReboot("an operator has asked for it".to_owned());
-            progress.phase = installed
-                .map_or_else(plain, |disk| perform(machine, Effect::HandOver(disk.path), None));
-            Ok("reboots".to_owned())
-        }
+        MaintenanceAction::Reboot => reboot(machine, &mut progress, &request),
         MaintenanceAction::Wipe => wipe(machine, &mut progress, &request),
         MaintenanceAction::WipeDisk { disk, fingerprint } => {
             request.clear(if fingerprint.is_some() {
@@ -137,6 +130,14 @@ pub(crate) fn carry_out(
             serde_json::to_string_pretty(&wipe).context("cannot encode the reply")
         }
         MaintenanceAction::Unblock => unblock(&mut progress, &request),
+        MaintenanceAction::KeepIdentity { image_key } => {
+            request.clear(ActionEffect::Changes).and_then(|_| identity::keep(machine, image_key))
+        }
+        MaintenanceAction::NewIdentity { image_key, token, name } => {
+            request.take_down(ActionEffect::Stops)?;
+            progress.phase = Phase::Preparing;
+            identity::renew(machine, image_key, &token, name.as_ref())
+        }
         MaintenanceAction::Backup { snapshot } => {
             let effect = if snapshot { ActionEffect::Reads } else { ActionEffect::Stops };
             backup::send(snapshot, transfer, || request.clear(effect).map(drop))
@@ -153,6 +154,15 @@ pub(crate) fn carry_out(
             Ok("starts its node, which then consents to the new admin".to_owned())
         }
     }
+}
+
+fn reboot(machine: &Machine, progress: &mut Progress, request: &Request) -> Result<String> {
+    request.take_down(ActionEffect::Reboots)?;
+    let installed = installed_disk().filter(|_| is_live());
+    let plain = || Phase::MustReboot("an operator has asked for it".to_owned());
+    progress.phase =
+        installed.map_or_else(plain, |disk| perform(machine, Effect::HandOver(disk.path), None));
+    Ok("reboots".to_owned())
 }
 
 fn wipe(machine: &Machine, progress: &mut Progress, request: &Request) -> Result<String> {
@@ -196,12 +206,12 @@ fn repair(
 }
 
 fn unblock(progress: &mut Progress, request: &Request) -> Result<String> {
-    let markers = ["newer-data", "fenced"].map(|name| Path::new(DEFAULT_STATE_DIR).join(name));
-    if !markers.iter().any(|marker| marker.exists()) {
-        bail!("it is neither fenced nor held back for its newer data");
+    let marker = Path::new(DEFAULT_STATE_DIR).join("fenced");
+    if !marker.exists() {
+        bail!("it is not fenced");
     }
     request.clear(ActionEffect::Changes)?;
-    markers.iter().try_for_each(remove_file)?;
+    remove_file(&marker)?;
     progress.phase = Phase::Preparing;
     Ok("starts its node".to_owned())
 }
