@@ -10,7 +10,7 @@ use clap::{CommandFactory as _, Parser};
 use muster_types::error::chain;
 use musterd::install;
 use musterd::machine::node_paths::config_dir;
-use musterd::membership::node_reset;
+use musterd::membership::{former_cluster, new_identity, node_reset};
 use musterd::node::compose::{self, ShutdownReason};
 use musterd::pki::operator_reset;
 use musterd::process::allocator;
@@ -21,8 +21,8 @@ use musterd::process::log_output::LogOutput;
 use musterd::process::open_files;
 use musterd::process::restart::CurrentExecutable;
 use musterd::startup::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
-use musterd::startup::migration;
 use musterd::startup::prepare::{self, StartupBlocker};
+use musterd::startup::{identity_command, migration, own_machine, refusal_notice};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::filter_fn;
@@ -95,10 +95,18 @@ fn run(outputs: &Outputs) -> Exit {
         return Exit::Code(run_command(command, &args, outputs));
     }
     let stop = start(&args, &outputs.kept).or_else(|fatal| match fatal {
+        FatalError::Removed(state_dir) if !args.check && former_cluster::is_leaving(&state_dir) => {
+            heartbeat::until_exit();
+            prepare::leave_former_cluster(&args, &state_dir).map(|()| ShutdownReason::Restart)
+        }
         FatalError::Removed(state_dir) if !args.check => {
             heartbeat::until_exit();
             node_reset::proceed(&state_dir, &config_dir(&args.config))
                 .map(|()| ShutdownReason::Restart)
+        }
+        FatalError::NewIdentity(state_dir) if !args.check => {
+            heartbeat::until_exit();
+            new_identity::proceed(&state_dir).map(|()| ShutdownReason::Restart)
         }
         fatal => Err(fatal),
     });
@@ -128,6 +136,7 @@ fn run_command(command: &MusterdCommand, args: &Args, outputs: &Outputs) -> Exit
                 Err(fatal) => Err(fatal),
             }
         }
+        MusterdCommand::Identity(command) => identity_command::run(command, args),
         MusterdCommand::Man { directory } => clap_mangen::generate_to(Args::command(), directory)
             .map(|()| format!("wrote the man pages to {}", directory.display()))
             .map_err(|error| FatalError::start("write the man pages", error)),
@@ -202,8 +211,9 @@ fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
         tracing::info!("configuration and machine checks passed");
         return Ok(ShutdownReason::Requested);
     }
-    // Without a runtime: a refused start opens nothing.
+    // A refused start opens none of the node's ports.
     if let Err(StartupBlocker::Fatal(fatal)) = checked {
+        refusal_notice::send(args, &fatal);
         return Err(fatal);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -214,6 +224,7 @@ fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
         .map_err(FatalError::Runtime)?;
     // On a worker thread, like the tasks that it vouches for.
     runtime.spawn(heartbeat::run());
+    let mut has_run = false;
     let result = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).map_err(FatalError::Runtime)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(FatalError::Runtime)?;
@@ -231,14 +242,21 @@ fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
                 let Some(checked) = prepare::wait(args, checked).await? else { return Ok(None) };
                 let prepared = checked.open()?;
                 let log = prepared.state.keep_log(kept);
+                if !Box::pin(own_machine::confirm(&prepared)).await? {
+                    return Ok(None);
+                }
                 compose::compose(prepared, log).await.map(Some)
             } => composed?,
         };
         let Some(node) = node else { return Ok(ShutdownReason::Restart) };
+        has_run = true;
         node.run(stopped).await
     });
     // Writes that still wait for a hung disk were never acknowledged.
     runtime.shutdown_timeout(WRITER_SHUTDOWN_TIMEOUT);
+    if let (Err(fatal), false) = (&result, has_run) {
+        refusal_notice::send(args, fatal);
+    }
     result
 }
 

@@ -2,6 +2,7 @@
 //! sends the cluster's trust anchor. If there is no cluster, the context may permit its bootstrap.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_messages::hello::candidate::State;
-use muster_messages::hello::{AnchorReply, AnchorRequest, FoundingOffer, NodeRole, Peer, Permit};
+use muster_messages::hello::{
+    AnchorReply, AnchorRequest, ClusterStanding, FoundingOffer, NodeRole, Peer, Permit,
+};
 use muster_messages::operator::Idempotency;
 use muster_pki::bundle::TrustBundle;
 use muster_pki::identity::IdentityKey;
@@ -43,6 +46,8 @@ const NO_ANSWER: &str = "no answer over QUIC (UDP, which only the first contact 
 /// Result of the exchange with one node.
 enum BootstrapReply {
     Cluster(TrustAnchor),
+    /// A node of a cluster that may still give way to another one. It sends its anchor once it is claimed.
+    Unclaimed(ClusterId, UnformedNode),
     /// A node of a cluster that cannot send its anchor yet.
     Member(UnformedNode),
     /// A machine without a cluster, with the addresses of its control-plane peers.
@@ -61,6 +66,8 @@ pub(crate) struct Survey {
     pub(crate) nodes: Vec<UnformedNode>,
     attempts: Vec<FailedAttempt>,
     offers: Vec<FoundingOffer>,
+    /// The endpoints of each unclaimed cluster.
+    unclaimed: BTreeMap<ClusterId, Vec<String>>,
     /// Addresses of further machines, from those that can neither found nor join.
     pub(super) hints: Vec<String>,
     /// A node has proved that the token's cluster exists.
@@ -126,6 +133,9 @@ pub(super) async fn first_contact(
 }
 
 /// Asks all nodes concurrently, and sends them the context's permit. Ends at the first trust anchor.
+///
+/// The nodes may belong to two clusters of one file. If both were claimed, neither would give way. So this only looks at first,
+/// and claims one cluster if it finds none that is claimed.
 pub(super) async fn ask_all(
     context: &ClusterContext,
     token: &Token,
@@ -142,10 +152,24 @@ pub(super) async fn ask_all(
     let identity = Arc::new(IdentityKey::generate());
     // A command that needs the key reports a problem with it.
     let admin = context.identity().ok();
-    let query = Query { identity, token, permit, admin, has_cluster: Cell::new(false) };
+    let has_cluster = Cell::new(false);
+    let query = Query { identity, token, permit, admin, has_cluster, only_looks: true };
+    let survey = match Box::pin(collect(&query, endpoints, deadline)).await {
+        FirstContact::Pending(survey) => survey,
+        cluster @ FirstContact::Cluster(_) => return Ok(cluster),
+    };
+    // That with the lowest id is the one to which the others give way by themselves.
+    let Some((_, members)) = survey.unclaimed.first_key_value() else {
+        return Ok(FirstContact::Pending(survey));
+    };
+    let claim = Query { only_looks: false, ..query };
+    Ok(Box::pin(collect(&claim, members, deadline)).await)
+}
+
+async fn collect(query: &Query<'_>, endpoints: &[String], deadline: Instant) -> FirstContact {
     let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
     let ask = async |endpoint: String| {
-        let outcome = timeout_at(deadline, query_node(&endpoint, &query, deadline)).await;
+        let outcome = timeout_at(deadline, query_node(&endpoint, query, deadline)).await;
         let outcome =
             outcome.unwrap_or_else(|_| Err((AttemptFailureKind::NoAnswer, NO_ANSWER.to_owned())));
         outcome.map_err(|(failure, why)| FailedAttempt { endpoint, why, failure })
@@ -156,7 +180,12 @@ pub(super) async fn ask_all(
     let mut collect_until = deadline + STRAGGLER_TIMEOUT;
     while let Ok(Some(outcome)) = timeout_at(collect_until, queries.next()).await {
         match outcome {
-            Ok(BootstrapReply::Cluster(anchor)) => return Ok(FirstContact::Cluster(anchor)),
+            Ok(BootstrapReply::Cluster(anchor)) => return FirstContact::Cluster(anchor),
+            Ok(BootstrapReply::Unclaimed(cluster, node)) => {
+                query.has_cluster.set(true);
+                survey.unclaimed.entry(cluster).or_default().push(node.endpoint.clone());
+                survey.nodes.push(node);
+            }
             Ok(BootstrapReply::Member(node)) => {
                 query.has_cluster.set(true);
                 survey.nodes.push(node);
@@ -187,7 +216,7 @@ pub(super) async fn ask_all(
     survey.has_cluster = query.has_cluster.get();
     survey.nodes.sort_by(|a, b| a.name.cmp(&b.name));
     survey.attempts.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
-    Ok(FirstContact::Pending(survey))
+    FirstContact::Pending(survey)
 }
 
 /// The question to every node.
@@ -199,6 +228,8 @@ struct Query<'a> {
     admin: Option<OperatorIdentity>,
     /// Set by a node that proves that the token's cluster exists.
     has_cluster: Cell<bool>,
+    /// An unclaimed cluster stays so.
+    only_looks: bool,
 }
 
 /// Failure of the exchange at one address.
@@ -277,8 +308,11 @@ async fn query_address(
         ProveError::Undecided { .. } | ProveError::Claimed { .. } | ProveError::Failed { .. } => failed(chain(&error)),
     })?;
     let sign = |admin| signed_time::sign(clock::now().into(), &query.identity.public_key(), admin);
-    let request =
-        AnchorRequest { permit: query.permit.clone(), time: query.admin.as_ref().map(sign) };
+    let request = AnchorRequest {
+        permit: query.permit.clone(),
+        time: query.admin.as_ref().map(sign),
+        only_looks: query.only_looks,
+    };
     let reply = session.client().anchor(request).await;
     let reply = reply.map_err(|status| failed(status.message().to_owned()))?;
     parse_reply(endpoint, reply.into_inner()).map_err(failed)
@@ -287,7 +321,7 @@ async fn query_address(
 fn parse_reply(endpoint: &str, reply: AnchorReply) -> Result<BootstrapReply, String> {
     let AnchorReply { node, cluster_id, machine_authorities, offer, peers, .. } = reply;
     let node = node.ok_or("reply without a node")?;
-    let is_member = node.state() == State::Member;
+    let (is_member, standing) = (node.state() == State::Member, node.standing());
     let mut node = UnformedNode {
         endpoint: endpoint.to_owned(),
         name: node.name,
@@ -305,10 +339,19 @@ fn parse_reply(endpoint: &str, reply: AnchorReply) -> Result<BootstrapReply, Str
         ));
     }
     if machine_authorities.is_empty() {
+        if standing == ClusterStanding::GaveWay {
+            "its move into the cluster to which its own has given way"
+                .clone_into(&mut node.waiting_for);
+        }
         if node.waiting_for.is_empty() {
             "the cluster's authorities to be created".clone_into(&mut node.waiting_for);
         }
-        return Ok(BootstrapReply::Member(node));
+        return Ok(match ClusterId::try_from(cluster_id.as_slice()) {
+            Ok(cluster) if standing == ClusterStanding::Unclaimed => {
+                BootstrapReply::Unclaimed(cluster, node)
+            }
+            Ok(_) | Err(_) => BootstrapReply::Member(node),
+        });
     }
     let cluster_id = ClusterId::try_from(cluster_id.as_slice()).map_err(|e| e.to_string())?;
     let authorities = TrustBundle::from_der(machine_authorities).map_err(|e| chain(&e))?;

@@ -9,7 +9,7 @@ use muster_state::{ClusterState, Member, PendingOperatorReset};
 use muster_types::kubernetes::{PROXY, UnitDescriptor};
 use muster_types::text::{counted, sanitize};
 use muster_types::wire::NOT_ASKED;
-use muster_types::{ClusterId, NodeId, UnixMillis};
+use muster_types::{ClusterId, UnixMillis};
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
@@ -164,30 +164,6 @@ pub(super) fn clocks(nodes: &[wire::NodeStatusReply]) -> Vec<Finding> {
     .collect()
 }
 
-/// Members that run on two machines, as any node has seen them.
-pub(super) fn copied_identities(
-    state: &ClusterState,
-    nodes: &[wire::NodeStatusReply],
-) -> Vec<String> {
-    let mut findings = BTreeMap::new();
-    for copied in nodes.iter().flat_map(|node| &node.copied_identities) {
-        let Ok(id) = NodeId::try_from(copied.node.as_slice()) else { continue };
-        if state.is_removed(&id) {
-            continue;
-        }
-        findings.entry(id).or_insert_with(|| {
-            format!(
-                "two machines have the identity of {}: {}; on the copy, stop musterd, move the state \
-                 directory away and start musterd again \
-                 (Muster OS: install it again from a medium)",
-                state.name_or_id(&id),
-                copied.addresses.join(" and ")
-            )
-        });
-    }
-    findings.into_values().collect()
-}
-
 /// Clusters founded with this cluster's token, each with the first node that has met it.
 pub(super) fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusReply]) -> Vec<String> {
     let mut findings = BTreeMap::new();
@@ -200,8 +176,8 @@ pub(super) fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusRepl
                 None => format!("{address} belongs to a cluster that has revoked the token"),
             };
             format!(
-                "{met}, {} to cluster {}, both founded with one token; keep one \
-                 cluster: on each machine of the other, stop musterd, move the state directory away and \
+                "{met}, {} to cluster {}, both founded with one token; a cluster that no operator has called \
+                 gives way by itself within a minute; otherwise keep one cluster: on each machine of the other, stop musterd, move the state directory away and \
                  start musterd again \
                  (Muster OS: install it again from a medium)",
                 node.name,
@@ -214,7 +190,7 @@ pub(super) fn other_clusters(state: &ClusterState, nodes: &[wire::NodeStatusRepl
 
 #[cfg(test)]
 mod tests {
-    use muster_state::fixtures::{TestReplica, id, remove, report};
+    use muster_state::fixtures::{TestReplica, report};
     use muster_state::{Command, StateCheckpoint};
 
     use super::*;
@@ -229,16 +205,6 @@ mod tests {
         let RuleOutcome::Checked(findings) = unreachable(&inputs) else { panic!("no finding") };
         let texts: Vec<_> = findings.into_iter().map(|finding| finding.text).collect();
         assert_eq!(texts, [&format!("2 members: {NOT_ASKED}"), "a is silent"]);
-    }
-
-    #[test]
-    fn the_copy_of_a_removed_node_is_not_reported() {
-        let mut replica = TestReplica::founded(3);
-        let copy = wire::CopiedIdentity { node: id(3).as_bytes().to_vec(), addresses: Vec::new() };
-        let nodes = [wire::NodeStatusReply { copied_identities: vec![copy], ..Default::default() }];
-        assert_eq!(copied_identities(&replica.state, &nodes).len(), 1);
-        replica.run(remove(3));
-        assert!(copied_identities(&replica.state, &nodes).is_empty());
     }
 
     #[test]

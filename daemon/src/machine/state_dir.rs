@@ -34,11 +34,19 @@ const LOCK: &str = "lock";
 /// Name of the file that keeps a node off once a recovery has removed it. Its text is for people.
 const FENCED: &str = "fenced";
 
-/// Name of the file that keeps a node off once its group has gone back. Its text is the reason.
-const NEWER_DATA: &str = "newer-data";
-
 /// Name of the file that orders the deletion of the others ([`crate::membership::node_reset`]).
 pub(crate) const RESET: &str = "reset";
+
+/// Name of the file that orders the node to set its state aside, and its name afterwards
+/// ([`crate::membership::former_cluster`]).
+pub(crate) const GIVE_WAY: &str = "give-way";
+pub(crate) const REJOIN: &str = "rejoin";
+
+/// The directory of the data of clusters that have given way.
+pub(crate) const FORMER_CLUSTERS: &str = "former-clusters";
+
+/// Name of the file that orders a new identity ([`crate::membership::new_identity`]).
+pub(crate) const NEW_IDENTITY: &str = "new-identity";
 
 /// Entries allowed in a directory without `format`: from a new file system or an interrupted first
 /// start.
@@ -64,13 +72,15 @@ pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const ETCD_BEFORE_RESTORE: &str = "etcd-before-restore";
 
 /// The entries that a worker needs. A demotion erases all others, so a new file of workers must be added here.
-pub(crate) const WORKER_ENTRIES: [&str; 25] = [
+pub(crate) const WORKER_ENTRIES: [&str; 29] = [
     "format",
     LOCK,
     "identity.key",
     "birth",
     "membership.json",
     "peers.json",
+    super::home::FILE,
+    super::chosen_name::FILE,
     "settings.json",
     "log",
     // The images, and the containers of the pods, which keep running.
@@ -81,10 +91,12 @@ pub(crate) const WORKER_ENTRIES: [&str; 25] = [
     "kubernetes-release",
     "kubernetes-stage",
     "kubernetes-former",
+    FORMER_CLUSTERS,
     // Markers.
+    GIVE_WAY,
     FENCED,
-    NEWER_DATA,
     RESET,
+    NEW_IDENTITY,
     "join-only",
     "reboot",
     "retry",
@@ -104,33 +116,15 @@ fn is_empty_disk(entry: &fs::DirEntry) -> bool {
 }
 
 impl StateDir {
-    /// Returns the steps by which a cluster continues with the newer data in this directory.
-    pub(crate) fn newer_data_advice(path: &Path) -> String {
-        format!(
-            "to continue with its data instead, power the restored nodes off or give them their newer disks back\n\
-             then run `rm {}` and start musterd, on every node with that file\n\
-             if the restored nodes stay off, there is no majority until `musterctl recover`\n\
-             on Muster OS, boot another Linux to copy or delete files: they are on the partition muster-var",
-            path.join(NEWER_DATA).display()
-        )
-    }
-
     /// Checks the directory without changing it. `Ok` if it is valid or does not exist yet.
     pub fn check(path: &Path) -> Result<(), FatalError> {
-        if [FENCED, RESET].iter().any(|name| path.join(name).exists()) {
+        if path.join(NEW_IDENTITY).exists() {
+            return Err(FatalError::NewIdentity(path.to_owned()));
+        }
+        if [FENCED, RESET, GIVE_WAY].iter().any(|name| path.join(name).exists()) {
             return Err(FatalError::Removed(path.to_owned()));
         }
-        Self::check_layout(path)?;
-        let marker = path.join(NEWER_DATA);
-        match fs::read(&marker) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(failed(path, "cannot read its file `newer-data`", &error)),
-            Ok(reason) => Err(FatalError::Machine(format!(
-                "this node has stopped before: {}\n{}",
-                String::from_utf8_lossy(&reason).trim(),
-                Self::newer_data_advice(path)
-            ))),
-        }
+        Self::check_layout(path)
     }
 
     /// The same, also for the directory of a removed node.
@@ -256,12 +250,6 @@ impl StateDir {
     pub fn fence(path: &Path, timeline: Timeline) -> Result<(), muster_files::WriteError> {
         let text = format!("This node is not a member of the cluster's timeline {timeline}.\n");
         muster_files::replace(&path.join(FENCED), text.as_bytes(), muster_files::PRIVATE_MODE)
-    }
-
-    /// Keeps this node from starting again: until it met the others, it would serve data that they lack. Blocks.
-    pub fn record_newer_data(&self, reason: &str) -> Result<(), muster_files::WriteError> {
-        let (path, text) = (self.path.join(NEWER_DATA), format!("{reason}\n"));
-        muster_files::replace(&path, text.as_bytes(), muster_files::PRIVATE_MODE)
     }
 
     /// Returns true if a directory at this path is on a tmpfs, or would be.

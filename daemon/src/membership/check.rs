@@ -20,12 +20,14 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use muster_gossip::{LivenessState, LivenessView};
 use muster_messages::hello::refusal::Reason;
-use muster_messages::hello::{RenewRequest, renew_reply};
+use muster_messages::hello::{self, ClusterStanding, RenewReply, RenewRequest, renew_reply};
 use muster_pki::CertificateDer;
 use muster_pki::identity::node_id;
 use muster_pki::leaf::LeafCertificate;
 use muster_state::PowerAction;
+use muster_state::merging::Standing;
 use muster_transport::endpoint::{ClusterTrust, DirectoryEntry, Endpoint, MemberDirectory};
+use muster_transport::hello::HelloSession;
 use muster_types::error::chain as chain_of;
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{NodeId, PublicKey, Role, Timeline, UnixMillis};
@@ -38,7 +40,8 @@ use tracing::{debug, error, info, warn};
 use self::sampler::{AddressQueue, AddressSampler};
 use crate::machine::membership_file::{NodeCertificate, NodeMembership};
 use crate::machine::state_dir::StateDir;
-use crate::membership::node_reset;
+use crate::membership::referral::Referral;
+use crate::membership::{former_cluster, node_reset};
 use crate::pki::trust_store::TrustStore;
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
@@ -94,6 +97,8 @@ enum MembershipAnswer {
     /// A member that cannot decide now answers at an unknown address; this directory has it.
     Moved(MemberDirectory),
     Removed(Removal),
+    /// The cluster has given way to another one.
+    GaveWay(Box<Referral>),
     Unknown,
 }
 
@@ -105,18 +110,33 @@ struct Removal {
     reset: Option<PowerAction>,
 }
 
+/// The end of this node's membership.
+enum Ending {
+    Removed(Removal),
+    GaveWay(Box<Referral>),
+}
+
 impl MembershipCheck {
     /// Runs checks when needed, until `stop` or until this node is known to be removed.
     pub async fn run(self, fatal_sender: mpsc::Sender<FatalError>, stop: CancellationToken) {
         let removal = async {
             tokio::select! {
                 biased;
-                removal = self.wait_for_fence() => removal,
-                removal = self.check_until_removed() => removal,
+                removal = self.wait_for_fence() => Ending::Removed(removal),
+                ending = self.check_until_removed() => ending,
             }
         };
-        let removal = stop.run_until_cancelled(Box::pin(removal)).await;
-        let Some(Removal { timeline, reset }) = removal else { return };
+        let Removal { timeline, reset } = match stop.run_until_cancelled(Box::pin(removal)).await {
+            None => return,
+            Some(Ending::Removed(removal)) => removal,
+            Some(Ending::GaveWay(referral)) => {
+                let left = former_cluster::leave(&self.state_dir, &referral, &self.status).await;
+                if let Err(fatal) = left {
+                    fatal_sender.send(fatal).await.ok();
+                }
+                return;
+            }
+        };
         let (state_dir, is_fenced) =
             (self.state_dir.clone(), timeline > self.trust_store.timeline());
         let record = move || {
@@ -177,7 +197,7 @@ impl MembershipCheck {
     }
 
     /// Asks whenever this node is out of touch or needs a certificate.
-    async fn check_until_removed(&self) -> Removal {
+    async fn check_until_removed(&self) -> Ending {
         let mut silent = Duration::ZERO;
         let mut sampler = AddressSampler::new(Arc::default());
         let steps = ClockStepDetector::watch();
@@ -202,8 +222,10 @@ impl MembershipCheck {
                 sampler = AddressSampler::new(Arc::clone(&self.hints.borrow()));
             }
             match answer {
-                MembershipAnswer::Removed(removal) => return removal,
+                MembershipAnswer::Removed(removal) => return Ending::Removed(removal),
+                MembershipAnswer::GaveWay(referral) => return Ending::GaveWay(referral),
                 MembershipAnswer::Confirmed(membership) => {
+                    let is_foreign = self.is_of_other_history(&membership).await;
                     info!("a member confirmed this node and renewed its certificate");
                     if let Some(certificate) = membership.certificate() {
                         let problem = self.store_certificate(certificate).await;
@@ -214,7 +236,8 @@ impl MembershipCheck {
                         self.status.set_clock_problem(problem);
                     }
                     // A directory that has arrived meanwhile is newer than the one that the answer builds on.
-                    if silent >= DISCONNECT_TIMEOUT && !self.has_new_members(&before) {
+                    if silent >= DISCONNECT_TIMEOUT && !is_foreign && !self.has_new_members(&before)
+                    {
                         // A control-plane node takes the timeline from its state.
                         if self.role == Role::Worker {
                             self.trust_store.raise_timeline(membership.timeline).await;
@@ -235,13 +258,24 @@ impl MembershipCheck {
         }
     }
 
+    /// Returns true if the answer may be of a history that lacks this node's data. Its demotion there must not erase them.
+    async fn is_of_other_history(&self, answer: &NodeMembership) -> bool {
+        let Some(group) = self.group() else { return false };
+        let is_demoted = answer.role_of(&self.me) != Some(self.role);
+        let is_apart = !group.standing().borrow().apart.is_empty();
+        is_apart || (is_demoted && group.has_forked().await)
+    }
+
     fn has_new_members(&self, before: &ClusterTrust) -> bool {
         self.trust_store.trust().borrow().directory.keys().ne(before.directory.keys())
     }
 
     fn is_connected(&self) -> bool {
         match self.role {
-            Role::Worker => self.status.reader().get(|node| node.connected),
+            Role::Worker => self.status.reader().get(|node| {
+                let standing = node.cluster_view.as_ref().map(|view| view.standing());
+                node.connected && standing != Some(ClusterStanding::GaveWay)
+            }),
             Role::ControlPlane => self.group().is_some_and(|group| group.has_live_leader()),
         }
     }
@@ -322,6 +356,30 @@ impl MembershipCheck {
                 return None;
             }
         };
+        if let Some(referral) = reply.referral.as_ref().and_then(|it| self.accept(it, trust)) {
+            return Some(MembershipAnswer::GaveWay(Box::new(referral)));
+        }
+        self.interpret(trust, &session, reply)
+    }
+
+    /// A node that knows its cluster to be claimed accepts no referral, whoever has signed it.
+    fn accept(&self, referral: &hello::Referral, trust: &ClusterTrust) -> Option<Referral> {
+        let is_claimed = self.status.reader().get(|node| match &node.group {
+            Some(group) => group.state().standing() == Standing::Claimed,
+            None => (node.cluster_view.as_ref())
+                .is_some_and(|view| view.standing() == ClusterStanding::Claimed),
+        });
+        let own = self.status.reader().get(|node| node.cluster).filter(|_| !is_claimed)?;
+        Referral::check(referral, own, trust)
+    }
+
+    fn interpret(
+        &self,
+        trust: &ClusterTrust,
+        session: &HelloSession,
+        reply: RenewReply,
+    ) -> Option<MembershipAnswer> {
+        let (peer, address) = (session.node_id(), session.remote());
         let reset = match reply.reset() {
             renew_reply::Reset::Unspecified => None,
             renew_reply::Reset::Reboot => Some(PowerAction::Reboot),
@@ -371,7 +429,7 @@ impl MembershipCheck {
 }
 
 /// Returns true if a peer that this node does not know is a control-plane node by its certificate.
-fn has_certificate(trust: &ClusterTrust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool {
+pub(crate) fn has_certificate(trust: &ClusterTrust, peer: &PublicKey, chain: Vec<Vec<u8>>) -> bool {
     let Some(own) = trust.credentials.as_ref().filter(|_| !chain.is_empty()) else { return false };
     let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
     match own.check_control_plane(&chain, peer, clock::now()) {

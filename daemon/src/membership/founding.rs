@@ -1,4 +1,4 @@
-//! The first two commands of a cluster. The leader commits what the founders agreed on, then the
+//! The first commands of a cluster. The leader commits what the founders agreed on, then the
 //! authorities that it generates. `apply` treats both as compare-and-set, so a second attempt
 //! changes nothing.
 
@@ -20,7 +20,8 @@ use crate::pki::certificate::generate_authorities;
 use crate::pki::imported_authorities;
 use crate::raft::RaftGroup;
 use muster_state::Operator;
-use muster_state::command::{FoundCluster, FoundingMember, InstallAuthorities};
+use muster_state::command::{FoundCluster, FoundingMember, InstallAuthorities, RecordAudit};
+use muster_state::merging::Standing;
 use muster_state::{ClusterState, Command};
 
 /// Interval of a check without events.
@@ -33,6 +34,8 @@ pub struct FoundingInputs {
     /// The authorities of the configuration.
     imported: Vec<Authority>,
     service_account: Option<ServiceAccountKey>,
+    /// etcd starts from a snapshot.
+    is_restored: bool,
 }
 
 impl FoundingInputs {
@@ -64,12 +67,22 @@ impl FoundingInputs {
         let imported =
             imported_authorities::read(config).filter_map(|(_, read)| read.ok()).collect();
         let service_account = imported_authorities::service_account_key(config).ok().flatten();
-        Self { found, imported, service_account }
+        Self { found, imported, service_account, is_restored: false }
+    }
+
+    #[must_use]
+    pub fn restored(self, is_restored: bool) -> Self {
+        Self { is_restored, ..self }
     }
 
     fn next_command(&self, state: &ClusterState, group: &RaftGroup) -> Option<Command> {
         if state.birth().is_none() {
             return Some(Command::FoundCluster(Box::new(self.found.clone())));
+        }
+        // Before the authorities, without which the cluster meets no other.
+        if self.is_restored && state.standing() == Standing::Unclaimed {
+            let reason = "it was founded from a snapshot".to_owned();
+            return Some(Command::RecordAudit(RecordAudit::claim(group.me(), reason)));
         }
         state.authorities().is_none().then(|| self.authorities(state.now(), group))
     }
@@ -89,7 +102,7 @@ impl FoundingInputs {
     }
 }
 
-/// Proposes missing commands while this node leads; returns when both are applied.
+/// Proposes missing commands while this node leads; returns when all are applied.
 pub async fn run(founding: FoundingInputs, group: RaftGroup, stop: CancellationToken) {
     let mut metrics = group.metrics();
     loop {

@@ -2,12 +2,17 @@
 
 pub mod address_selection;
 pub mod check;
+pub(crate) mod claim;
 pub(crate) mod clock_follower;
 pub mod cluster_view;
 pub mod directory;
+pub mod former_cluster;
 pub mod founding;
 pub mod instance;
+pub mod new_identity;
 pub mod node_reset;
 pub mod own_addresses;
+pub(crate) mod referral;
 pub mod report;
 pub mod role_change;
+pub(crate) mod twins;

@@ -19,14 +19,17 @@ use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs,
 use rustix::io::Errno;
 use tracing::info;
 
+use crate::machine::chosen_name;
 use crate::machine::hooks::HookProgram;
-use crate::machine::state_dir::{OWN_DISKS, RESET, StateDir};
+use crate::machine::state_dir::{NEW_IDENTITY, OWN_DISKS, RESET, StateDir};
 use crate::process::fatal::FatalError;
 
 /// Entries of the state directory that stay: the installed releases, the way to the cluster, the log, and the
 /// machine's settings before Muster.
-const KEPT: [&str; 11] = [
+pub(super) const KEPT: [&str; 13] = [
     RESET,
+    NEW_IDENTITY,
+    chosen_name::FILE,
     "format",
     "lock",
     "lost+found",
@@ -40,7 +43,7 @@ const KEPT: [&str; 11] = [
 ];
 
 /// The name of the order once it is carried out.
-const JOIN_ONLY: &str = "join-only";
+pub(super) const JOIN_ONLY: &str = "join-only";
 
 /// Id of the token of a member that `musterd uninstall --purge` has erased. It is no secret.
 pub(crate) const PURGED_TOKEN_FILE: &str = "/var/lib/misc/muster-former-token";
@@ -128,11 +131,7 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
     let (then, ordered_in) =
         decode(&text).ok_or_else(|| FatalError::Removed(state_dir.to_owned()))?;
     let _lock = StateDir::lock(state_dir)?;
-    delete_state(state_dir).map_err(failed)?;
-    forget_feature_level(state_dir).map_err(failed)?;
-    if StateDir::kubernetes_in(state_dir).exists() {
-        empty(Path::new(KUBELET_DIR), &[]).map_err(failed)?;
-    }
+    delete_member(state_dir).map_err(failed)?;
     if boot_id().is_ok_and(|boot| boot == ordered_in) {
         return Err(FatalError::Machine(match run_driver(config_dir, then) {
             Ok(()) => "this node was reset; it joins as a new node after the next boot".to_owned(),
@@ -144,8 +143,20 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
     Ok(())
 }
 
+/// Deletes what a reset deletes, with no order of the cluster and no boot. The machine founds no cluster afterwards.
+pub(super) fn forget_member(state_dir: &Path) -> io::Result<()> {
+    delete_member(state_dir)?;
+    Ok(muster_files::replace(&state_dir.join(JOIN_ONLY), b"", PRIVATE_MODE)?)
+}
+
+fn delete_member(state_dir: &Path) -> io::Result<()> {
+    delete_state(state_dir)?;
+    forget_feature_level(state_dir)?;
+    empty_kubelet_dir(state_dir)
+}
+
 /// Keeps only the first line of `format`. The next cluster may have a lower level, and an older version.
-fn forget_feature_level(state_dir: &Path) -> io::Result<()> {
+pub(super) fn forget_feature_level(state_dir: &Path) -> io::Result<()> {
     let path = state_dir.join("format");
     let text = fs::read_to_string(&path)?;
     let first = text.split_inclusive('\n').next().unwrap_or_default();
@@ -177,11 +188,17 @@ fn delete_state(state_dir: &Path) -> io::Result<()> {
     result.and(empty(state_dir, &kept))
 }
 
-/// Deletes all of a stopped node's state, and kubelet's. Mounts stay. The format goes last, so that it can be repeated.
-pub(crate) fn erase(state_dir: &Path) -> io::Result<()> {
+/// Deletes kubelet's state, if this node has run it.
+pub(super) fn empty_kubelet_dir(state_dir: &Path) -> io::Result<()> {
     if StateDir::kubernetes_in(state_dir).exists() {
         empty(Path::new(KUBELET_DIR), &[])?;
     }
+    Ok(())
+}
+
+/// Deletes all of a stopped node's state, and kubelet's. Mounts stay. The format goes last, so that it can be repeated.
+pub(crate) fn erase(state_dir: &Path) -> io::Result<()> {
+    empty_kubelet_dir(state_dir)?;
     delete_state(state_dir)?;
     let links = OWN_DISKS.into_iter().filter(|name| state_dir.join(name).is_symlink());
     let mut kept: Vec<_> = links.chain(["lost+found", "format"]).collect();

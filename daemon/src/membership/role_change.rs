@@ -70,7 +70,13 @@ pub fn prepare(
 /// Returns the files that the node goes on using. An admin may have put them into the state directory under any name.
 fn paths_in_use(state_dir: &Path, config: &NodeConfig, config_file: &Path) -> Vec<PathBuf> {
     let mut paths = WORKER_ENTRIES.map(|name| state_dir.join(name)).to_vec();
-    paths.push(config_file.to_owned());
+    paths.extend(paths_of_config(config, config_file));
+    paths
+}
+
+/// Returns `node.yaml`, its hooks, and the files that it names.
+pub(crate) fn paths_of_config(config: &NodeConfig, config_file: &Path) -> Vec<PathBuf> {
+    let mut paths = vec![config_file.to_owned()];
     paths.extend(["driver", "checks"].map(|hook| config_dir(config_file).join(hook)));
     paths.extend(config.audit.file.iter().flat_map(|file| with_rotated_copies(file)));
     paths.extend(config.etcd.binary.clone());
@@ -104,7 +110,7 @@ fn entries_leading_to(directory: &Path, paths: &[PathBuf]) -> Vec<String> {
     needed
 }
 
-fn entry_names(directory: &Path) -> io::Result<Vec<String>> {
+pub(super) fn entry_names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -141,14 +147,14 @@ fn erase_for_promotion(state_dir: &Path, in_use: &[PathBuf]) -> io::Result<()> {
 }
 
 /// Deletes all that a worker does not use. Copies of the keys and of etcd's data have many names, and some are an admin's.
-fn erase_for_demotion(state_dir: &Path, in_use: &[PathBuf]) -> io::Result<()> {
+pub(super) fn erase_for_demotion(state_dir: &Path, in_use: &[PathBuf]) -> io::Result<()> {
     let emptied = empty_stores(state_dir, in_use);
     let stores = STORES.map(|name| state_dir.join(name));
     emptied.and(keep_only(state_dir, &[in_use, &stores].concat()))
 }
 
 /// Deletes the keys of the control plane's units, which are outside of the state directory.
-fn erase_unit_keys(state_dir: &Path) -> io::Result<()> {
+pub(super) fn erase_unit_keys(state_dir: &Path) -> io::Result<()> {
     if !StateDir::kubernetes_in(state_dir).exists() {
         return Ok(());
     }

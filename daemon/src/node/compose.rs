@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, rejection_queue};
 use crate::api::local::NodeCalls;
@@ -30,9 +30,10 @@ use crate::audit::stop_notice;
 use crate::disruption::participant::Participant;
 use crate::health::node_status;
 use crate::kubernetes::shutdown;
+use crate::machine::home::HomeMachine;
 use crate::machine::state_dir::StateDir;
-use crate::membership::node_reset;
 use crate::membership::own_addresses::AddressWatcher;
+use crate::membership::{new_identity, node_reset};
 use crate::metrics::api_calls::ApiCallMetrics;
 use crate::node::member::MemberRuntime;
 use crate::pki::trust_store::{self, TrustStore};
@@ -96,14 +97,18 @@ impl Daemon {
         }
         let node = &self.participant.node;
         let stop_reason = outcome.as_ref().err().and_then(FatalError::stop_reason);
-        let stop_reason = stop_reason.filter(|_| stop_notice::is_understood(node));
         self.stop.cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.drain()).await.is_err() {
             error!("tasks did not stop in time");
         }
         // Only now, so that the node serves nothing meanwhile, and no record of its start can follow.
         if let Some(reason) = stop_reason {
-            Box::pin(stop_notice::send(node, &reason)).await;
+            let trust = Arc::clone(&node.trust.borrow());
+            let known = (&node.name, &trust.directory);
+            let sent = stop_notice::send(&node.endpoint, known, &reason, stop_notice::TIMEOUT);
+            if let Err(reason) = Box::pin(sent).await {
+                warn!(reason, "cannot tell the cluster why this node stops");
+            }
         }
         self.stop_endpoint.cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.endpoint_tasks.drain()).await.is_err() {
@@ -148,7 +153,8 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         Some(own) if prepared.promises.record.born().is_none() || own.role_since.is_some() => None,
         _ => {
             let (handle, task) = formation(&prepared, &endpoint, &sources, &status)?;
-            tasks.spawn("formation", run_formation(task, fatal_sender.clone(), stop.clone()));
+            let run = run_formation(task, Arc::clone(state), fatal_sender.clone(), stop.clone());
+            tasks.spawn("formation", run);
             Some(handle)
         }
     };
@@ -208,7 +214,10 @@ fn local_node(
     let node =
         LocalNode::new(name, config.role, paths.clone(), endpoint.clone(), trust, status.reader());
     node.add_log(UnitName::new(MUSTERD), log);
+    let is_at_home = HomeMachine::load(&paths.state_dir)
+        .is_some_and(|home| home.is_at_home(prepared.addresses.first.local));
     Arc::new(LocalNode {
+        presence: muster_messages::hello::Presence { is_at_home, ..node.presence },
         own_host: config.host.clone(),
         blanks: config.blanks.clone(),
         config_file: prepared.config_file.clone(),
@@ -356,8 +365,8 @@ fn formation(
         hook,
     };
     let store = prepared.promises.store.clone();
-    let network =
-        muster_formation::QuicNetwork::new(endpoint.clone(), prepared.token.token.clone());
+    let (token, verifier) = (prepared.token.id.clone(), prepared.token.verifier.clone());
+    let network = muster_formation::QuicNetwork::with_verifier(endpoint.clone(), token, verifier);
     let discovery = muster_formation::DiscoveryInputs {
         hints: sources.hints(),
         searches: sources.searches(),
@@ -375,6 +384,7 @@ fn formation(
 /// Runs formation. Only an error stops the node.
 async fn run_formation(
     task: muster_formation::FormationTask<muster_formation::QuicNetwork>,
+    state: Arc<StateDir>,
     fatal_sender: mpsc::Sender<FatalError>,
     stop: CancellationToken,
 ) {
@@ -383,6 +393,7 @@ async fn run_formation(
         let fatal = match error {
             FormationError::Store(_) => FatalError::Store(why),
             FormationError::Outdated(_) => FatalError::Machine(why),
+            FormationError::Copied => new_identity::order_for_template(state.path()),
         };
         fatal_sender.send(fatal).await.ok();
     }

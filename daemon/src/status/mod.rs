@@ -4,6 +4,7 @@
 
 mod config;
 pub mod controllers;
+pub mod history;
 mod kubernetes;
 mod other_clusters;
 pub mod readiness;
@@ -32,7 +33,7 @@ pub use kubernetes::{
     BuiltinKubernetesService, DrainBlockers, FloatingAddressStatus, KubernetesStatus,
 };
 pub use local_node::{LocalNode, MUSTERD};
-pub use other_clusters::{OtherClusterContact, OtherClusters};
+pub use other_clusters::{OtherClusterContact, OtherClusters, Successor};
 pub use releases::{ReleaseStatus, ReleaseStatuses, complete};
 pub use snapshots::{SavedSnapshot, SnapshotFiles, SnapshotStatus};
 pub use telemetry::{LogDestinationStatus, TelemetryStatus};
@@ -74,6 +75,7 @@ pub struct NodeStatus {
     pub operator_leaf: Option<CertificateDer<'static>>,
     /// Other clusters for this cluster's token.
     pub other_clusters: OtherClusters,
+    pub successor: Option<Successor>,
     /// Address of this machine where the other nodes' packets arrive. `None` until it is known.
     pub local_address: Option<IpAddr>,
     /// Settings that the configuration has for this node.
@@ -147,6 +149,7 @@ impl StatusWriter {
             audit_problem: None,
             operator_leaf: None,
             other_clusters: OtherClusters::default(),
+            successor: None,
             local_address: None,
             config: ConfigStatus::default(),
             releases: ReleaseStatuses::new(),
@@ -259,6 +262,15 @@ impl StatusWriter {
         let (cluster, node) = member.unzip();
         let meeting = OtherClusterContact { node, address, at: Instant::now().into_std() };
         self.node.send_if_modified(|node| node.other_clusters.meet(cluster, meeting))
+    }
+
+    /// Stops reporting a cluster that has given way.
+    pub fn forget_cluster(&self, cluster: ClusterId) {
+        self.node.send_if_modified(|node| node.other_clusters.forget(cluster));
+    }
+
+    pub fn set_successor(&self, successor: Successor) {
+        self.set(|node| &mut node.successor, Some(successor));
     }
 
     /// Sets the addresses at which other nodes reach this one.

@@ -22,6 +22,15 @@ pub struct OtherClusterContact {
     pub at: Instant,
 }
 
+/// The last meeting with a cluster to which this one is to give way.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Successor {
+    pub cluster: ClusterId,
+    /// Addresses of its control plane.
+    pub addresses: Vec<SocketAddr>,
+    pub met_at: tokio::time::Instant,
+}
+
 /// Other clusters by their id. One that has revoked the token does not tell its id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OtherClusters(BTreeMap<Option<ClusterId>, OtherClusterContact>);
@@ -41,6 +50,11 @@ impl OtherClusters {
         }
         self.0.insert(cluster, meeting);
         is_new
+    }
+
+    /// Returns true if the cluster was known.
+    pub(super) fn forget(&mut self, cluster: ClusterId) -> bool {
+        self.0.remove(&Some(cluster)).is_some()
     }
 
     /// The clusters met recently.

@@ -105,6 +105,7 @@ impl ClusterState {
                 ),
             ));
         }
+        self.check_not_given_way()?;
         check_addresses(&admit.addresses)?;
         check_version(&admit.version)?;
         self.require_control_plane(&admit.verified_by)?;

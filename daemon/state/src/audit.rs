@@ -82,6 +82,11 @@ pub(super) struct AuditDraft {
 }
 
 impl AuditLog {
+    /// Returns true if an operator has ever acted.
+    pub(super) fn has_operators(&self) -> bool {
+        !self.operators.is_empty()
+    }
+
     fn push(&mut self, part: AuditPart, mut entry: AuditEntry) {
         clip(&mut entry.actor, limits::MAX_AUDIT_TEXT);
         clip(&mut entry.action, limits::MAX_AUDIT_TEXT);
@@ -168,6 +173,13 @@ impl ClusterState {
                 let subject = "cluster".to_owned();
                 (AuditActor::Node(enable.by), AuditAction::EnableKubernetes, subject, false)
             }
+            Command::GiveWay(give) => {
+                (AuditActor::Cluster, AuditAction::GiveWay, format!("cluster {}", give.to), false)
+            }
+            Command::AbsorbCluster(absorb) => {
+                let subject = format!("cluster {}", absorb.members.notice.cluster);
+                (AuditActor::Node(absorb.by), AuditAction::AbsorbCluster, subject, false)
+            }
             Command::Admit(admit) => {
                 let subject = format!("node {}", admit.name);
                 (AuditActor::Node(admit.verified_by), AuditAction::Admit, subject, true)
@@ -227,6 +239,7 @@ impl ClusterState {
             | Command::Once(_)
             | Command::ChangeSlot(_)
             | Command::Barrier
+            | Command::RecordProgress(_)
             | Command::Checkpoint => return None,
         };
         let actor_name = self.actor_name(&actor);

@@ -118,6 +118,8 @@ pub enum Command {
     DeclareDestroyed(DeclareDestroyed),
     /// Continues the cluster without the nodes that it has lost. A repetition is harmless.
     Recover(RecoverCluster),
+    /// Records how far each node's log has reached. Feature level 7.
+    RecordProgress(super::RecordProgress),
     /// Adds an archive of images to those that every node keeps. A repetition is harmless.
     AddImageArchive(AddImageArchive),
     /// Removes an archive of images. A repetition is harmless.
@@ -134,6 +136,10 @@ pub enum Command {
     SetFirstReleaseKeys(SetFirstReleaseKeys),
     /// Records the progress of a change from the object in Kubernetes.
     RecordObjectChange(Box<RecordObjectChange>),
+    /// Ends an unclaimed cluster, whose machines then join another one. A repetition is harmless.
+    GiveWay(Box<crate::merging::GiveWay>),
+    /// Records the members of a cluster that has given way. A repetition is harmless.
+    AbsorbCluster(Box<crate::merging::AbsorbCluster>),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),
@@ -164,6 +170,7 @@ impl Command {
             self,
             Self::Once(_)
                 | Self::Barrier
+                | Self::RecordProgress(_)
                 | Self::Checkpoint
                 | Self::Admit(_)
                 | Self::ListApplicant(_)

@@ -23,6 +23,7 @@ use crate::fixtures::{
     ADMIN, START, TestReplica, address, admit, by, create, etcd_id, found, founding_token, grant,
     id, key, name, operator_key, release, report, token_id, verifier,
 };
+use crate::merging::tests as merging;
 use crate::rollout::samples::{newer_starts, reencryption, starts_in_stages};
 use crate::tests::{events, image_archives};
 use crate::{
@@ -153,8 +154,9 @@ fn commands() -> Vec<(&'static str, Command)> {
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
     commands.push(("add-release-with-kubernetes", add(release)));
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
-    commands.extend(crate::restore::tests::samples());
+    commands.extend(crate::restore::tests::samples().into_iter().chain(merging::samples()));
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
+    commands.push(("record-progress", Command::RecordProgress(crate::progress::tests::sample())));
     commands
 }
 
@@ -267,6 +269,15 @@ fn first_release_keys_are_read_as_they_were_written() {
 }
 
 #[test]
+fn the_merging_is_read_as_it_was_written() {
+    let mut replica = merging::unclaimed();
+    for (_, command) in merging::samples() {
+        replica.done(command);
+    }
+    guarded("merging", &replica.state.merging);
+}
+
+#[test]
 fn applicants_are_read_as_they_were_written() {
     let mut replica = TestReplica::founded(1);
     let feature_level = FeatureLevel(6);
@@ -330,6 +341,9 @@ fn every_command_has_a_sample() {
         Command::RecordObjectChange(_) => 39,
         Command::RecordNodeFile(_) => 40,
         Command::SetFirstReleaseKeys(_) => 41,
+        Command::RecordProgress(_) => 42,
+        Command::GiveWay(_) => 43,
+        Command::AbsorbCluster(_) => 44,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -337,7 +351,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..42).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..45).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

@@ -92,11 +92,17 @@ const GITOPS: FeatureLevel = FeatureLevel(6);
 /// The level of the release keys that `musterctl init` has chosen.
 pub const FIRST_RELEASE_KEYS: FeatureLevel = FeatureLevel(7);
 
+/// The level from which a new cluster is unclaimed, and may give way to another one.
+pub const MERGING: FeatureLevel = FeatureLevel(7);
+
 /// Gates of rollouts on objects of Kubernetes.
 const GATES: FeatureLevel = FeatureLevel(6);
 
 /// The level from which a node that stops itself leaves its reason with the cluster.
 pub const STOP_REASONS: FeatureLevel = FeatureLevel(7);
+
+/// The level from which the cluster notices and repairs restored disks.
+pub const ONE_HISTORY: FeatureLevel = FeatureLevel(7);
 
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
@@ -109,6 +115,7 @@ impl ObservedEvent {
             Self::Maintenance { .. } | Self::Healing { .. } => FeatureLevel(6),
             Self::PodsWithdrawn { .. } | Self::PodsRestored { .. } => FAST_FAILOVER,
             Self::NodeStopped { .. } => STOP_REASONS,
+            Self::NewerData => ONE_HISTORY,
             _ => EVENTS,
         }
     }
@@ -144,9 +151,11 @@ impl Command {
             | Self::ChangeSlot(SlotChange::Take(TakeSlot { operation: SlotOperation::Demote, .. })) => ROLE_CHANGES,
             Self::RecordObjectChange(_) => GITOPS,
             Self::RecordNodeFile(_) => NODE_FILES,
+            Self::GiveWay(_) | Self::AbsorbCluster(_) => MERGING,
             Self::ChangeSlot(_) => SLOT_HOLDS,
             Self::RecordEvent(record) => record.event.feature_level(),
             Self::Recover(_) => RECOVERY,
+            Self::RecordProgress(_) => ONE_HISTORY,
             Self::DeclareDestroyed(_) => REVOCATION,
             Self::RestoreEtcd(_) => ETCD_RESTORE,
             Self::AddImageArchive(_) | Self::RemoveImageArchive(_) => IMAGE_ARCHIVES,
@@ -277,8 +286,10 @@ impl ClusterState {
     /// Sets the first level once every founder has reported.
     pub(super) fn set_first_feature_level(&mut self) {
         if self.feature_level.is_none() {
+            let before = self.standing();
             let control_planes = self.members().filter(|m| m.is_control_plane());
             self.feature_level = control_planes.map(|m| m.feature_level).min().flatten();
+            self.set_first_standing(before);
         }
     }
 

@@ -33,9 +33,11 @@ mod key_holders;
 mod kubernetes;
 pub mod limits;
 mod members;
+pub mod merging;
 mod operators;
 mod outcome;
 pub mod permissions;
+mod progress;
 #[cfg(test)]
 mod properties;
 mod quorum;
@@ -78,6 +80,7 @@ pub use founding::FoundingRecord;
 pub use members::{Member, PowerAction, Tombstone};
 pub use operators::OPERATOR_CHANGES;
 pub use outcome::{CommandOutcome, CommandRefusal, RefusalKind};
+pub use progress::{Era, RecordProgress};
 pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
 pub use removal::{RemovalPlan, RemovalStep, decide_removal};
 pub use requests::{KEPT_RESULTS, MAX_KEPT_REPLY, RequestResult};
@@ -142,6 +145,10 @@ pub struct ClusterState {
     object_change: Option<std::sync::Arc<gitops::ObjectChange>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     first_release_keys: Option<Vec<muster_release::MinisignKey>>,
+    #[serde(skip_serializing_if = "codec::is_default")]
+    progress: progress::Progress,
+    #[serde(skip_serializing_if = "codec::is_default")]
+    merging: merging::Merging,
     /// The token that was deleted last.
     #[cfg(feature = "next")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -207,6 +214,9 @@ impl ClusterState {
             Command::CreateToken(create) => self.create_token(at, create),
             Command::RevokeToken(revoke) => self.revoke_token(at, revoke),
             Command::Etcd(change) => self.change_etcd(at, change),
+            Command::RecordAudit(record) if record.is_claim() => self.claim(at, record),
+            Command::GiveWay(give) => self.give_way(give),
+            Command::AbsorbCluster(absorb) => self.absorb_cluster(absorb),
             Command::RecordAudit(record) => self.record_audit(at, record),
             Command::Once(_) => {
                 Err(CommandRefusal::new(RefusalKind::Invalid, "a command has one id"))
@@ -229,6 +239,7 @@ impl ClusterState {
             Command::EnableKubernetes(enable) => self.enable_kubernetes(enable),
             Command::RecordEvent(record) => Ok(self.record_event(at, record)),
             Command::Recover(recover) => self.recover(at, recover),
+            Command::RecordProgress(record) => Ok(self.record_progress(at, record)),
             Command::RestoreEtcd(step) => self.restore_etcd(at, step),
             Command::AddImageArchive(add) => self.add_image_archive(add),
             Command::RemoveImageArchive(remove) => self.remove_image_archive(remove),

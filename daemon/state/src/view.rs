@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_messages::hello::refusal::Reason as WireReason;
-use muster_messages::hello::{NodeRole, Peer, Refusal as WireRefusal};
+use muster_messages::hello::{ClusterStanding, NodeRole, Peer, Refusal as WireRefusal};
 use muster_messages::node::{ClusterView, ConfigFallback, ConfigFile, FetchConfigReply};
 use muster_messages::operator as wire;
 use muster_messages::operator::audit_entry::{ActorKind, OutcomeKind};
@@ -65,7 +65,9 @@ pub fn cluster_view(state: &ClusterState) -> ClusterView {
             .flatten()
             .map(ToString::to_string)
             .collect(),
+        standing: ClusterStanding::from(state.standing()).into(),
         is_delta: false,
+        own_record: None,
         departed: Vec::new(),
         admins: lasting_admins(state).map(|key| key.to_string()).collect(),
     }

@@ -10,6 +10,7 @@ mod group;
 mod hello;
 mod largest_cluster;
 mod membership_check;
+mod merging;
 mod neighbours;
 mod node_api;
 mod quorum;

@@ -129,6 +129,7 @@ impl FormationCandidate {
             epoch: self.epoch,
             clock_ms: self.clock.map_or(0, UnixMillis::as_millis),
             permit: None,
+            standing: hello::ClusterStanding::Unknown.into(),
         }
     }
 }

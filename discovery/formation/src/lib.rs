@@ -114,6 +114,9 @@ pub enum FormationError {
     /// The cluster has refused this version. Waiting does not help.
     #[error("this node cannot join: {0}")]
     Outdated(String),
+    /// This node has promised nothing, so it may take another key.
+    #[error("another machine has this node's identity")]
+    Copied,
 }
 
 /// Reasons why a peer's request was not answered.

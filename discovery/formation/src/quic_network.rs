@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use muster_messages::hello::{
     BirthMessage, BirthRequest, GreetReply, GreetRequest, JoinReply, JoinRequest,
 };
-use muster_pki::token::Token;
+use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_types::PublicKey;
 use tonic::Status;
 
@@ -18,12 +18,18 @@ use muster_types::text::sanitize;
 #[derive(Debug)]
 pub struct QuicNetwork {
     endpoint: Endpoint,
-    token: Token,
+    token: TokenId,
+    verifier: TokenVerifier,
 }
 
 impl QuicNetwork {
-    pub fn new(endpoint: Endpoint, token: Token) -> Self {
-        Self { endpoint, token }
+    pub fn new(endpoint: Endpoint, token: &Token) -> Self {
+        Self::with_verifier(endpoint, token.id().clone(), token.verifier())
+    }
+
+    /// For a machine that does not have the token itself.
+    pub fn with_verifier(endpoint: Endpoint, token: TokenId, verifier: TokenVerifier) -> Self {
+        Self { endpoint, token, verifier }
     }
 }
 
@@ -41,7 +47,7 @@ impl PeerDialer for QuicNetwork {
     async fn open(&self, address: SocketAddr) -> Result<HelloSession, PeerUnreachable> {
         let dialled = self.endpoint.dial_hello(address).await;
         let session = dialled.map_err(|error| PeerUnreachable::Failed(error.to_string()))?;
-        session.prove(&self.token).await.map_err(|error| match error {
+        session.prove_with(&self.token, &self.verifier).await.map_err(|error| match error {
             ProveError::Rejected { .. } => PeerUnreachable::TokenUnknown(error.to_string()),
             ProveError::Claimed { .. } => PeerUnreachable::ClusterClaimed(error.to_string()),
             ProveError::Refused { .. } => PeerUnreachable::TokenRefused(error.to_string()),

@@ -77,6 +77,9 @@ with_call_actions! {
     Admit "admit" "a node joined, or was refused";
     RefuseStranger "refuse-stranger" "a peer without a valid token, or a removed node, was refused";
     MeetCluster "meet-cluster" "a node met another cluster that was founded with this cluster's token";
+    ClaimCluster "claim-cluster" "an operator made the first call, or the cluster has data; it never gives way to another one";
+    GiveWay "give-way" "this unclaimed cluster gave way to another one of its token";
+    AbsorbCluster "absorb-cluster" "another cluster gave way, and named the machines that will join";
     EtcdStarted "etcd-started" "a founder's etcd has started";
     EtcdAdded "etcd-added" "a node's etcd was added as a learner";
     EtcdPromoted "etcd-promoted" "a node's etcd votes";

@@ -2,6 +2,7 @@
 
 mod birth;
 mod birth_faults;
+mod giving_way;
 mod joins;
 mod permits;
 mod rejection;

@@ -1,12 +1,13 @@
 //! One token, one cluster: new machines next to a living cluster, and two clusters that meet.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::cluster::HEALTHY;
-use muster_tests::ctl::{binary, output_of};
+use muster_tests::ctl::{CommandOutput, binary, output_of};
 use muster_tests::{
     ClusterPlan, DiscoveryMethod, LabCluster, LabHost, eventually, scenario, until,
 };
@@ -27,6 +28,13 @@ fn clusters(cluster: &LabCluster, names: &[&str]) -> Result<BTreeSet<ClusterId>>
             Err(format!("{found:?}"))
         }
     })
+}
+
+/// Runs a command of `musterctl` with these contexts, and this node as its endpoint.
+fn call(cluster: &LabCluster, contexts: &Path, name: &str, command: &str) -> Result<CommandOutput> {
+    let mut call = cluster.operator.command(binary("musterctl")?);
+    let endpoint = cluster.node(name).host.address().to_string();
+    output_of(call.args([command, "--endpoint", &endpoint]).env("MUSTER_CONFIG", contexts))
 }
 
 /// Waits until one of these nodes has warned of the cluster `met` in its log.
@@ -80,10 +88,10 @@ fn eight_machines_that_start_right_after_a_birth_found_no_second_cluster() {
     });
 }
 
-/// Six machines with one file, in halves that meet later. The bug: two healthy clusters, and no line in any
-/// log.
+/// Six machines with one file, in halves that meet after an operator has called each. The bug: two healthy clusters,
+/// and no line in any log.
 #[test]
-fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
+fn two_claimed_clusters_report_each_other_and_one_can_join_the_other() {
     scenario("two-clusters", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(6).expect(3))?;
         let (left, right) = (["cp-1", "cp-2", "cp-3"], ["cp-4", "cp-5", "cp-6"]);
@@ -94,20 +102,19 @@ fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
         let kept = clusters(&cluster, &left)?.pop_first().context("a cluster")?;
         let other = clusters(&cluster, &right)?.pop_first().context("a cluster")?;
         ensure!(kept != other, "the halves could not reach each other");
-        lab.heal()?;
 
         // A context belongs to one cluster.
         let contexts = cluster.operator.dir().join("contexts");
         let copy = contexts.with_extension("other");
         let copied = Command::new("cp").arg("-a").arg(&contexts).arg(&copy).status()?;
         ensure!(copied.success(), "cannot copy the contexts");
-        for (name, contexts, met) in [("cp-1", &contexts, other), ("cp-4", &copy, kept)] {
-            let ctl = |command| {
-                let mut call = cluster.operator.command(binary("musterctl")?);
-                let endpoint = cluster.node(name).host.address().to_string();
-                call.args([command, "--endpoint", &endpoint]).env("MUSTER_CONFIG", contexts);
-                output_of(&mut call)
-            };
+        let sides = [("cp-1", &contexts, other), ("cp-4", &copy, kept)];
+        for (name, contexts, _) in sides {
+            eventually("a read", || call(&cluster, contexts, name, "members")?.success())?;
+        }
+        lab.heal()?;
+        for (name, contexts, met) in sides {
+            let ctl = |command| call(&cluster, contexts, name, command);
             until(&format!("{name} to report the other cluster"), MEETING, || {
                 let health = ctl("health").map_err(|error| format!("{error:#}"))?;
                 let is_named = health.out.contains(&kept.short())
@@ -123,6 +130,8 @@ fn two_clusters_of_one_token_report_each_other_and_one_can_join_the_other() {
         }
         until_warned(&cluster, left, other)?;
         until_warned(&cluster, right, kept)?;
+        ensure!(clusters(&cluster, &left)? == BTreeSet::from([kept]), "a claimed one gave way");
+        ensure!(clusters(&cluster, &right)? == BTreeSet::from([other]), "a claimed one gave way");
 
         // The documented way out.
         for name in right {

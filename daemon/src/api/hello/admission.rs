@@ -38,7 +38,7 @@ impl Default for JoinLimiter {
 }
 
 impl JoinLimiter {
-    fn try_acquire(&self, node: NodeId) -> bool {
+    pub(super) fn try_acquire(&self, node: NodeId) -> bool {
         let now = Instant::now().into_std();
         self.0.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(node, now)
     }

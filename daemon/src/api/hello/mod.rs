@@ -3,12 +3,15 @@
 //! admits nodes.
 
 mod admission;
+pub(crate) mod giving_way;
 mod late_founder;
+mod merging;
 pub mod neighbours;
 mod own_token;
 mod redirect;
 mod rejections;
 mod strangers;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use std::sync::Arc;
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{
     AnchorReply, AnchorRequest, BirthMessage, Candidate, ClockSample, GreetReply, GreetRequest,
-    JoinReply, JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, candidate,
+    JoinReply, JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, TwinQuery, TwinReport, candidate,
     join_reply, renew_reply,
 };
 use muster_pki::proof::ProofTranscript;
@@ -35,10 +38,12 @@ use tracing::{debug, warn};
 pub use admission::JoinLimiter;
 use admission::admission_reply;
 use late_founder::is_late_founder;
+pub use merging::claim_for_first_contact;
 pub use own_token::{TokenValidityCache, token_validity};
 pub use redirect::redirect_for;
 pub use rejections::{audit, rejection_queue};
 
+use crate::audit::stop_notice;
 use crate::machine::convert;
 use crate::process::{clock, clock_control};
 use crate::raft::RaftGroup;
@@ -69,7 +74,7 @@ pub struct HelloService {
     pub birth_fields: BTreeMap<String, String>,
     /// Queue of rejected peers for the audit log.
     pub rejections: mpsc::Sender<PeerRejection>,
-    /// Limits how often a member changes its entry by joining again.
+    /// Limits how often a member changes its entry by joining again, or by stopping.
     pub joins: JoinLimiter,
     /// On a worker: the control plane's last answer about `token`.
     pub token_validity: TokenValidityCache,
@@ -126,6 +131,7 @@ impl HelloService {
             addresses: address_strings(&self.status().addresses().borrow()),
             version: VERSION.to_owned(),
             state: candidate::State::Member.into(),
+            standing: self.standing().into(),
             cluster_id,
             birth_fields: self.birth_fields.clone().into_iter().collect(),
             waiting_for: self.node.waiting_for().unwrap_or_default(),
@@ -301,6 +307,10 @@ impl HelloHandler for HelloService {
                 .await
                 .map_err(|error| Status::failed_precondition(error.to_string()));
         }
+        if let Some(members) = &request.former_members {
+            Box::pin(self.absorb(&peer, members)).await?;
+        }
+        self.weigh(request.candidate.as_ref(), peer.caller.remote, &request.peers);
         self.check_cluster(peer.caller.public_key, peer.caller.remote, request.candidate);
         let peers = convert::control_plane_hints(&self.trust.borrow());
         Ok(GreetReply { candidate: Some(self.own_candidate()), peers })
@@ -335,6 +345,10 @@ impl HelloHandler for HelloService {
     }
 
     async fn renew(&self, caller: RpcCaller) -> Result<RenewReply, Status> {
+        if let referral @ Some(_) = self.referral_for(&caller).await {
+            let reply = self.renew_reply(refuse_renewal(Reason::NotNow, ""), Timeline::default());
+            return Ok(RenewReply { referral, ..reply });
+        }
         let state = match self.stage() {
             // A removal is final, so it needs no leader.
             HelloStage::ControlPlane(_, state) if state.is_removed(&caller.node_id) => Some(state),
@@ -364,6 +378,23 @@ impl HelloHandler for HelloService {
         let is_member = self.trust.borrow().directory.contains_key(&caller.node_id);
         let answers = is_member && !matches!(self.stage(), HelloStage::Removed);
         answers.then(clock_control::sample)?.ok()
+    }
+
+    async fn twins(&self, caller: &RpcCaller, query: TwinQuery) -> Option<TwinReport> {
+        twins::answer(&self.node, caller, query).await
+    }
+
+    async fn compare_history(&self, caller: &RpcCaller, report: &[u8]) -> Result<Vec<u8>, Status> {
+        Box::pin(crate::history::report::answer(&self.node, caller, report)).await
+    }
+
+    async fn record_stop(&self, caller: &RpcCaller, reason: &str) -> Result<(), Status> {
+        caller.role.ok_or_else(|| Status::permission_denied(""))?;
+        let HelloStage::ControlPlane(group, _) = self.stage() else {
+            return Err(Status::unavailable(""));
+        };
+        let may_write = || self.joins.try_acquire(caller.node_id);
+        stop_notice::record(&group, caller.node_id, reason, may_write).await
     }
 
     async fn anchor(
@@ -401,6 +432,9 @@ impl HelloHandler for HelloService {
             }
             HelloStage::Removed => return Ok(AnchorReply { node, ..Default::default() }),
         };
+        if !Box::pin(self.may_be_pinned(request.only_looks)).await? {
+            return Ok(AnchorReply { node, cluster_id, ..Default::default() });
+        }
         let trust = Arc::clone(&self.trust.borrow());
         let authorities = trust.credentials.iter().flat_map(|own| own.bundle().to_der()).collect();
         Ok(AnchorReply {

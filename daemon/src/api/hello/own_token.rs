@@ -39,7 +39,8 @@ impl HelloService {
         let answer = async {
             let mut cached = self.token_validity.0.lock().await;
             if cached.is_none_or(|(at, _)| at.elapsed() >= MAX_AGE) {
-                *cached = Some((Instant::now(), self.first_validity().await?));
+                *cached =
+                    Some((Instant::now(), self.first_validity(&self.validity_request()).await?));
             }
             cached.map(|(_, is_valid)| is_valid)
         };
@@ -47,13 +48,21 @@ impl HelloService {
         timeout(ANSWER_TIMEOUT, answer).await.ok().flatten().ok_or_else(|| Status::unavailable(""))
     }
 
-    async fn first_validity(&self) -> Option<bool> {
+    pub(super) fn validity_request(&self) -> CheckProofRequest {
+        CheckProofRequest {
+            token_id: self.token.id().to_string(),
+            validity_only: true,
+            ..CheckProofRequest::default()
+        }
+    }
+
+    pub(super) async fn first_validity(&self, request: &CheckProofRequest) -> Option<bool> {
         let mut nodes: Vec<NodeId> =
             self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
         nodes.shuffle(&mut rand::rng());
         let mut answers = FuturesUnordered::new();
         for (rank, node) in (0..).zip(nodes) {
-            answers.push(self.ask_validity(node, HEDGE_DELAY * rank));
+            answers.push(self.ask_validity(node, request.clone(), HEDGE_DELAY * rank));
         }
         loop {
             if let Some(is_valid) = answers.next().await? {
@@ -62,13 +71,13 @@ impl HelloService {
         }
     }
 
-    async fn ask_validity(&self, node: NodeId, delay: Duration) -> Option<bool> {
+    async fn ask_validity(
+        &self,
+        node: NodeId,
+        request: CheckProofRequest,
+        delay: Duration,
+    ) -> Option<bool> {
         sleep(delay).await;
-        let request = CheckProofRequest {
-            token_id: self.token.id().to_string(),
-            validity_only: true,
-            ..CheckProofRequest::default()
-        };
         match NodeClient::new(self.node.endpoint.channel(node)).check_proof(request).await {
             Ok(reply) => Some(!reply.into_inner().refused),
             Err(status) => {

@@ -48,7 +48,7 @@ impl HelloService {
                 proof: proof.to_vec(),
                 exporter: transcript.exporter.to_vec(),
                 dialer: transcript.dialer.to_vec(),
-                validity_only: false,
+                ..CheckProofRequest::default()
             };
             let mut client = NodeClient::new(self.node.endpoint.channel(node));
             match timeout(ANSWER_TIMEOUT, client.check_proof(request)).await {

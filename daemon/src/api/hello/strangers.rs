@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use muster_formation::{CandidateCommitment, FormationCandidate};
-use muster_messages::hello::{self, GreetRequest};
+use muster_messages::hello::{self, ClusterStanding, GreetReply, GreetRequest};
 use muster_pki::token::{TokenId, TokenVerifier};
 use muster_transport::endpoint::Endpoint;
 use muster_transport::hello::ProveError;
@@ -49,9 +49,12 @@ impl HelloService {
             return false;
         }
         let peers = convert::control_plane_hints(&self.trust.borrow());
-        let request = GreetRequest { candidate: Some(self.member_candidate()), peers };
+        let request =
+            GreetRequest { candidate: Some(self.member_candidate()), peers, former_members: None };
         if let Ok(reply) = session.client().greet(request).await {
-            self.check_cluster(session.peer(), address, reply.into_inner().candidate);
+            let GreetReply { candidate, peers } = reply.into_inner();
+            self.weigh(candidate.as_ref(), address, &peers);
+            self.check_cluster(session.peer(), address, candidate);
         }
         false
     }
@@ -64,12 +67,15 @@ impl HelloService {
         candidate: Option<hello::Candidate>,
     ) {
         let own = self.status().get(|node| node.cluster);
+        let standing = candidate.as_ref().map(hello::Candidate::standing);
         let Ok(FormationCandidate { name, state: CandidateCommitment::Member(cluster), .. }) =
             FormationCandidate::from_wire(key, candidate)
         else {
             return;
         };
-        if own.is_some_and(|own| own != cluster)
+        if standing == Some(ClusterStanding::GaveWay) {
+            self.status.forget_cluster(cluster);
+        } else if own.is_some_and(|own| own != cluster)
             && self.status.meet_cluster(Some((cluster, name.clone())), address)
         {
             warn!(%cluster, node = %name, %address, "another cluster was founded with this token");
@@ -84,7 +90,7 @@ impl HelloService {
     }
 
     /// The founding token, while this cluster accepts it.
-    fn founding_token(&self) -> Option<(TokenId, TokenVerifier)> {
+    pub(super) fn founding_token(&self) -> Option<(TokenId, TokenVerifier)> {
         let HelloStage::ControlPlane(_, state) = self.stage() else { return None };
         let now = clock::cluster_now(&state);
         let is_usable = |token: &muster_state::TokenRecord| {

@@ -35,6 +35,7 @@ fn kind(number: u8, body: Vec<u8>) -> Vec<u8> {
 fn wrong_proof() -> CheckProofRequest {
     CheckProofRequest {
         validity_only: false,
+        claims_cluster: false,
         token_id: "abcdefghij".to_owned(),
         proof: vec![1; 32],
         exporter: vec![2; 32],

@@ -26,7 +26,7 @@ use muster_messages::node::{
     LeaseAddressReply, LeaseAddressRequest, NotLeader, PodChanges, PreVoteReply, ProbeMachineReply,
     ProbeMachineRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
     ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SnapshotChunk, WatchPodsRequest, WatchRequest,
+    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest, WatchRequest,
     check_quorum_reply, propose_reply, read_index_reply,
 };
 use muster_release::Digest;
@@ -41,9 +41,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use view_stream::{ViewCache, Watcher, while_in_group};
 
-use super::hello::{redirect_for, token_validity};
+use super::hello::{claim_for_first_contact, redirect_for, token_validity};
 use crate::api::local::NodeCalls;
 use crate::disruption::participant::Participant;
+use crate::history::witness;
 use crate::kubernetes::{failover, policy_pods};
 use crate::process::clock;
 use crate::raft::codec::{decode, encode};
@@ -83,6 +84,7 @@ enum LimitedCall {
     JoinKubernetes,
     WatchPods,
     RecordEvent,
+    Witness,
 }
 
 /// A stream of replies.
@@ -112,7 +114,7 @@ impl NodeService {
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
-                7 * muster_state::limits::MAX_MEMBERS,
+                9 * muster_state::limits::MAX_MEMBERS,
             ))),
             stream_limiter: ConcurrencyLimiter::per_key(MAX_STREAMS),
             view_cache: Arc::default(),
@@ -192,7 +194,8 @@ impl Node for NodeService {
         request: Request<RaftMessage>,
     ) -> Result<Response<PreVoteReply>, Status> {
         let group = self.raft(&request).await?;
-        let granted = group.receive_pre_vote_request(request.get_ref()).await?;
+        let sender = RpcCaller::of(&request)?.node_id;
+        let granted = group.receive_pre_vote_request(&sender, request.get_ref()).await?;
         Ok(Response::new(PreVoteReply { granted }))
     }
 
@@ -308,14 +311,11 @@ impl Node for NodeService {
             config_version,
         } = request.into_inner();
         if instance != 0 {
-            let number = self.node.instances.record(
-                node,
-                instance,
-                received,
-                remote,
-                Instant::now().into_std(),
-            );
-            return Ok(Response::new(ReportReply { number }));
+            let (instances, now) = (&self.node.instances, Instant::now().into_std());
+            let other = instances.other_address(&node, instance, remote);
+            let number = instances.record(node, instance, received, remote, now);
+            let other_address = other.map_or_default(|address| address.to_string());
+            return Ok(Response::new(ReportReply { number, other_address }));
         }
         let etcd: Option<EtcdReport> =
             if etcd.is_empty() { None } else { Some(decode(&etcd, "etcd report")?) };
@@ -360,7 +360,7 @@ impl Node for NodeService {
             .try_acquire(node)
             .ok_or_else(|| Status::resource_exhausted("too many watch streams of this member"))?;
         let group = self.group().await?;
-        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache));
+        let watcher = Watcher::new(group.watch_state(), Arc::clone(&self.view_cache)).of(node);
         let views = stream::unfold((watcher, permit), async |(mut watcher, permit)| {
             let view = watcher.next().await?;
             Some((Ok(view), (watcher, permit)))
@@ -527,6 +527,15 @@ impl Node for NodeService {
         Ok(Response::new(RecordEventReply {}))
     }
 
+    async fn witness(
+        &self,
+        request: Request<SignedProgress>,
+    ) -> Result<Response<SignedProgress>, Status> {
+        self.limit_rate(RpcCaller::of(&request)?.node_id, LimitedCall::Witness)?;
+        let group = self.group().await?;
+        witness::answer(&self.node, &group, request.get_ref()).await.map(Response::new)
+    }
+
     async fn check_proof(
         &self,
         request: Request<CheckProofRequest>,
@@ -534,6 +543,9 @@ impl Node for NodeService {
         let worker = RpcCaller::of(&request)?.public_key;
         let (group, request) = (self.group().await?, request.into_inner());
         if request.validity_only {
+            if request.claims_cluster {
+                claim_for_first_contact(&group).await?;
+            }
             return token_validity(&group, &request.token_id).await.map(Response::new);
         }
         let trust = Arc::clone(&self.node.trust.borrow());

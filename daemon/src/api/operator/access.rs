@@ -24,6 +24,8 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
+use super::context::not_begun;
+use super::first_call::FirstCall;
 use crate::api::denials::{Denial, Denials};
 use crate::api::listen::OperatorPeer;
 use crate::operation_error::AUDITED_METADATA;
@@ -55,6 +57,12 @@ pub fn check_forwarded(group: &RaftGroup, key: &OperatorKey, method: &str) -> Re
             | OperatorMethod::KubernetesStatus
             | OperatorMethod::ApplyConfig,
         ) if key.as_bytes() == NO_OPERATOR => Ok(()),
+        // It has given up its data, and with them the operators. The forwarding node has checked this one.
+        Some(OperatorMethod::NodeStatus | OperatorMethod::PlanRecovery)
+            if is_joining && group.standing().borrow().holds_etcd =>
+        {
+            Ok(())
+        }
         Some(method) => match check(group, key, method, None) {
             Err(_) if is_joining => Err(Status::unavailable(
                 "this node has not received the cluster's state yet; retry later",
@@ -183,16 +191,23 @@ pub(super) struct AccessGuard<S> {
     counts_as: Option<OperatorMethod>,
     group: RaftGroup,
     denials: Denials,
+    /// `None` for a service that tells nothing about the cluster.
+    first_call: Option<FirstCall>,
 }
 
 impl<S> AccessGuard<S> {
-    pub(super) fn new(service: S, group: RaftGroup, denials: Denials) -> Self {
-        Self { service, counts_as: None, group, denials }
+    pub(super) fn new(
+        service: S,
+        group: RaftGroup,
+        denials: Denials,
+        first_call: FirstCall,
+    ) -> Self {
+        Self { service, counts_as: None, group, denials, first_call: Some(first_call) }
     }
 
     /// Lets every operator make the calls of a service that is not the operator API.
     pub(super) fn for_everyone(service: S, group: RaftGroup, denials: Denials) -> Self {
-        Self { counts_as: Some(OperatorMethod::Version), ..Self::new(service, group, denials) }
+        Self { service, counts_as: Some(OperatorMethod::Version), group, denials, first_call: None }
     }
 }
 
@@ -227,7 +242,13 @@ where
         };
         let reply = self.service.call(request);
         let (group, denials) = (self.group.clone(), self.denials.clone());
+        let first_call = self.first_call.clone();
         Box::pin(async move {
+            if let (Some(first_call), Some(call)) = (first_call, &call)
+                && let Err(refusal) = first_call.claim(&call.origin.key).await
+            {
+                return Ok(not_begun(refusal).into_http());
+            }
             let reply = reply.await?;
             if let (Some(call), Some(status)) = (&call, Status::from_header_map(reply.headers()))
                 && call.is_recorded(&status)

@@ -16,7 +16,9 @@ mod etcd_majority;
 mod etcd_restore;
 mod files;
 mod finish_upgrade;
+mod first_call;
 mod first_release_keys;
+mod fork;
 mod forward;
 #[cfg(test)]
 mod fuzz;

@@ -15,6 +15,7 @@ use tonic::transport::Server;
 use tracing::error;
 
 use super::access::AccessGuard;
+use super::first_call::FirstCall;
 use super::measured::MeasuredService;
 use super::standard::{old_reflection, reflection, report_health};
 use super::{OperatorContext, OperatorService};
@@ -64,7 +65,8 @@ pub(crate) async fn serve(
     let service = OperatorServer::new(OperatorService::new(context));
     let (denials, reported) = Denials::new();
     let (health, health_service) = tonic_health::server::health_reporter();
-    let service = AccessGuard::new(service, group.clone(), denials.clone());
+    let first_call = FirstCall::new(group.clone(), deferred.clone());
+    let service = AccessGuard::new(service, group.clone(), denials.clone(), first_call);
     let served = server()
         .add_service(MeasuredService { service, calls })
         .add_service(AccessGuard::for_everyone(health_service, group.clone(), denials.clone()))

@@ -24,6 +24,7 @@ fn peer(number: u8) -> Peer {
 fn view() {
     let view = ClusterView {
         roles_index: 0,
+        standing: 0,
         first_release_keys: Vec::new(),
         timeline: 1,
         feature_level: 3,
@@ -40,6 +41,7 @@ fn view() {
         image_archives: Vec::new(),
         admins: Vec::new(),
         is_delta: true,
+        own_record: None,
         departed: vec![vec![3; 32]],
     };
     target("view").seed(view.encode_to_vec()).memory(256 << 10, 128).run(|bytes| {

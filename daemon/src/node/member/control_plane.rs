@@ -10,23 +10,26 @@ use muster_units::units::etcd::dir::EtcdDir;
 use muster_units::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
 use openraft::rt::WatchReceiver as _;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 use super::{JoinedAs, MemberRuntime, MemberTasks, controllers};
+use crate::api::hello::giving_way::{GivingWay, GivingWayController};
 use crate::api::hello::neighbours::NeighbourGreeter;
 use crate::api::operator::{self, OperatorContext};
 use crate::audit::file as audit_file;
 use crate::config::source;
 use crate::config::unit_turn::UnitTurn;
+use crate::controller::{Controller as _, Runtime};
+use crate::disruption::participant::Participant;
 use crate::disruption::reprieve;
 use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
 use crate::etcd::{outlier, peers};
+use crate::history::guard::HistoryGuard;
+use crate::history::marker::WentBack;
 use crate::machine::state_dir::StateDir;
 use crate::membership::{directory, founding, report};
 use crate::operations::Operations;
@@ -46,15 +49,8 @@ use muster_storage::{OpenError, StoreError};
 use muster_types::ClusterId;
 use muster_types::error::chain;
 
-/// Longest time by which a stalled disk delays the stop of a node whose group went back.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Time limit for a promoted node to get the log. Without a majority it must still serve operators, for a recovery.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// What the cluster says about a node whose group went back.
-const NEWER_DATA: &str = "it has newer data than the other control-plane nodes, whose disks were restored or have lost \
-    writes; keep its disk, which may have the only copy";
 
 impl MemberRuntime {
     /// Starts a control-plane member's tasks.
@@ -62,15 +58,17 @@ impl MemberRuntime {
         self,
         member_tasks: &mut MemberTasks,
         joined_as: JoinedAs,
-        cluster: ClusterId,
+        (cluster, marker): (ClusterId, Option<WentBack>),
         gossip: &Gossip,
     ) -> Result<(), FatalError> {
-        let promoted = self.prepared.membership.and_then(|own| own.role_since);
+        let stored_roles = self.prepared.membership.as_ref().map(|own| own.roles_version);
+        let promoted = self.prepared.membership.and_then(|own| own.role_since).unwrap_or_default();
         let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
         let MemberTasks { tasks, stop, .. } = member_tasks;
+        // A founder that has given up its log must not begin another one.
         let (founding, founders) = match joined_as {
-            JoinedAs::Founder(founder) => (Some(founder.founding), Some(founder.voters)),
-            JoinedAs::Joiner => (None, None),
+            JoinedAs::Founder(it) if marker.is_none() => (Some(it.founding), Some(it.voters)),
+            JoinedAs::Founder(_) | JoinedAs::Joiner => (None, None),
         };
         let start = raft::RaftStartOptions {
             dir: state.raft(),
@@ -82,11 +80,19 @@ impl MemberRuntime {
         let running =
             raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
         let group = running.group.clone();
+        let (own, has_restarted) = (Arc::clone(&self.node), stored_roles.is_some());
+        let stored_roles = stored_roles.unwrap_or_default();
+        let guard = HistoryGuard { own, group: group.clone(), marker, stored_roles, promoted };
+        self.node.history.lock().identity = Some(Arc::clone(&identity));
+        if has_restarted {
+            guard.hold();
+        }
+        tasks.spawn("history", guard_history(guard, Arc::clone(&self.participant), stop.clone()));
         tasks.spawn("raft-watch", running.run(stop.clone()));
         self.participant.executor.set_first_index(group.state().index());
         self.status.set_group(Some(group.clone()));
         compare_with_others(member_tasks, &group, &state);
-        member_tasks.stop.run_until_cancelled(replay(&group, promoted.unwrap_or_default())).await;
+        member_tasks.stop.run_until_cancelled(replay(&group, promoted)).await;
         let MemberTasks { tasks, stop, config: agreed, .. } = member_tasks;
         tasks.spawn("config", source::run(group.clone(), agreed.clone(), stop.clone()));
         if let Some(founding) = founding {
@@ -112,18 +118,18 @@ impl MemberRuntime {
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
         unit.start(member_tasks, &group, &self.status, &self.node)?;
+        let giving_way = GivingWay {
+            hello: self.hello,
+            group: group.clone(),
+            identity: Arc::clone(&identity),
+            hints: self.sources.hints(),
+            liveness: gossip.liveness(),
+        };
+        meet_others(member_tasks, giving_way);
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, .. } = member_tasks;
         tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
-        let neighbours = NeighbourGreeter {
-            endpoint: self.endpoint.clone(),
-            hello: self.hello,
-            hints: self.sources.hints(),
-            status: self.status.reader(),
-            group: group.clone(),
-        };
-        tasks.spawn("neighbours", neighbours.run(stop.clone()));
         let operations =
             Operations::new(group, self.participant, self.node_calls, gossip.liveness());
         let operations = Arc::new(operations);
@@ -145,6 +151,21 @@ async fn replay(group: &RaftGroup, promoted: muster_state::RolesVersion) {
     timeout(REPLAY_TIMEOUT, replayed).await.ok();
 }
 
+/// Starts the tasks that greet the nodes outside of this cluster, and give way to another cluster.
+fn meet_others(member_tasks: &mut MemberTasks, inputs: GivingWay) {
+    let MemberTasks { tasks, stop, status, .. } = member_tasks;
+    let neighbours = NeighbourGreeter {
+        endpoint: inputs.hello.node.endpoint.clone(),
+        hello: Arc::clone(&inputs.hello),
+        hints: inputs.hints.clone(),
+        status: status.clone(),
+        group: inputs.group.clone(),
+    };
+    tasks.spawn("neighbours", neighbours.run(stop.clone()));
+    let runtime = Runtime::new(inputs.group.clone(), status, stop.clone());
+    tasks.spawn(GivingWayController::NAME, runtime.always(GivingWayController::new(inputs)));
+}
+
 /// Starts the tasks that decide when a node may go down.
 fn guard_disruptions(
     member_tasks: &mut MemberTasks,
@@ -163,7 +184,7 @@ fn guard_disruptions(
 /// Starts the tasks that compare this node's log, its version, its clock and its replicated state with the others'.
 fn compare_with_others(member_tasks: &mut MemberTasks, group: &RaftGroup, state: &Arc<StateDir>) {
     let MemberTasks { tasks, stop, fatal_sender, .. } = member_tasks;
-    let watch = watch_raft(group.clone(), Arc::clone(state), fatal_sender.clone(), stop.clone());
+    let watch = watch_raft(group.clone(), fatal_sender.clone(), stop.clone());
     tasks.spawn("raft-errors", watch);
     let (state, fatal) = (Arc::clone(state), fatal_sender.clone());
     tasks.spawn("feature-level", feature_level::run(group.clone(), state, fatal, stop.clone()));
@@ -267,36 +288,21 @@ pub(super) fn raft_start_error(error: &StartError) -> FatalError {
     }
 }
 
-/// Stops the node when Raft has failed, or its group went back: a node that cannot write, or that has
-/// other data than its leader, must not serve. If the cause is a feature level that this build does not
-/// support, the task `feature-level` does it.
-async fn watch_raft(
-    group: RaftGroup,
-    state: Arc<StateDir>,
-    fatal_sender: mpsc::Sender<FatalError>,
-    stop: CancellationToken,
-) {
-    let mut metrics = group.metrics();
-    let mut rollback = None;
-    let fatal = tokio::select! {
-        biased;
-        () = stop.cancelled() => None,
-        why = group.wait_for_rollback() => {
-            rollback = Some(why.clone());
-            let advice = StateDir::newer_data_advice(state.path());
-            Some(FatalError::Unfit { reason: NEWER_DATA, message: format!("{why}\n{advice}") })
-        }
-        failed = metrics.wait_until(|metrics| metrics.running_state.is_err()) => {
-            let why = failed.ok().and_then(|metrics| metrics.running_state.clone().err());
-            why.map(|why| FatalError::Store(why.to_string()))
-        }
-    };
-    if let Some(why) = rollback {
-        let record = spawn_blocking(move || state.record_newer_data(&why));
-        if let Ok(Ok(Err(error))) = timeout(RECORD_TIMEOUT, record).await {
-            warn!(error = chain(&error), "cannot record that this node must stay off");
-        }
+/// Restarts `musterd` once this node has given up its history.
+async fn guard_history(guard: HistoryGuard, own: Arc<Participant>, stop: CancellationToken) {
+    if stop.run_until_cancelled(Box::pin(guard.run())).await.is_some() {
+        own.executor.restart();
     }
+    stop.cancelled().await;
+}
+
+/// Stops the node when Raft has failed: a node that cannot write must not serve. If the cause is a feature level that
+/// this build does not support, the task `feature-level` does it.
+async fn watch_raft(group: RaftGroup, fatal_sender: mpsc::Sender<FatalError>, stop: CancellationToken) {
+    let mut metrics = group.metrics();
+    let failed = stop.run_until_cancelled(metrics.wait_until(|now| now.running_state.is_err())).await;
+    let why = failed.and_then(|failed| failed.ok()?.running_state.clone().err());
+    let fatal = why.map(|why| FatalError::Store(why.to_string()));
     let is_supported = group.state().feature_level() <= SUPPORTED;
     if let Some(fatal) = fatal.filter(|_| !stop.is_cancelled() && is_supported) {
         fatal_sender.send(fatal).await.ok();

@@ -34,6 +34,7 @@ use crate::config::settings::SettingsController;
 use crate::config::source::{CurrentConfig, WorkerConfigSource};
 use crate::config::worker_file::WorkerFile;
 use crate::disruption::participant::Participant;
+use crate::history::marker::WentBack;
 use crate::kubernetes::KubernetesController;
 use crate::kubernetes::warm_up::WarmUp;
 use crate::log_forwarding::LogForwarder;
@@ -41,9 +42,11 @@ use crate::machine::membership_file::NodeMembership;
 use crate::machine::state_dir::StateDir;
 use crate::membership::check::MembershipCheck;
 use crate::membership::clock_follower::ClockFollower;
+use crate::membership::former_cluster;
 use crate::membership::founding::FoundingInputs;
 use crate::membership::instance;
 use crate::membership::role_change;
+use crate::membership::twins;
 use crate::metrics::api_calls::ApiCallMetrics;
 use crate::metrics::server::MetricsServer;
 use crate::pki::trust_store::TrustStore;
@@ -116,10 +119,7 @@ impl MemberRuntime {
         searching.cancel();
         match formed {
             None => {}
-            Some(Err(fatal)) => {
-                fatal_sender.send(fatal).await.ok();
-                stop.cancelled().await;
-            }
+            Some(Err(fatal)) => fail(&fatal_sender, fatal, &stop).await,
             Some(Ok((joined_as, membership))) => {
                 Box::pin(self.run_member(joined_as, membership, fatal_sender, stop)).await;
             }
@@ -146,7 +146,8 @@ impl MemberRuntime {
                     &prepared.config,
                     &prepared.token.token,
                     prepared.digest,
-                );
+                )
+                .restored(prepared.restore_etcd.is_some());
                 let born =
                     || NodeMembership::from_birth(&certificate, &prepared.config.cluster.name);
                 let known = prepared.membership.clone();
@@ -247,11 +248,10 @@ impl MemberRuntime {
             "this node belongs to a cluster"
         );
         let role = membership.role;
-        if let Err(fatal) = self.claim_store(cluster, role).await {
-            fatal_sender.send(fatal).await.ok();
-            stop.cancelled().await;
-            return;
-        }
+        let went_back = match self.claim_store(cluster, role).await {
+            Ok(went_back) => went_back,
+            Err(fatal) => return fail(&fatal_sender, fatal, &stop).await,
+        };
         self.status.set_cluster(cluster);
         self.trust_store.set_membership(membership).await;
         let mut trust = self.trust_store.trust();
@@ -279,9 +279,7 @@ impl MemberRuntime {
         }
         let gossip = self.gossip(&mut member_tasks);
         self.watch_membership(&mut member_tasks, &gossip);
-        let me = (self.me(), self.participant.executor.instance);
-        let shown = instance::run(self.endpoint.clone(), trust, me, member_tasks.stop.clone());
-        member_tasks.tasks.spawn("instance", shown);
+        let outranked = self.watch_twins(&mut member_tasks);
         self.configure_machine(&mut member_tasks);
         self.export_telemetry(&mut member_tasks, &gossip);
         member_tasks.tasks.spawn("trim-heap", allocator::trim_heap(member_tasks.stop.clone()));
@@ -290,9 +288,10 @@ impl MemberRuntime {
         self.run_kubernetes(&mut member_tasks, cluster, &gossip);
         let events = events::run(Arc::clone(&self.node), member_tasks.stop.clone());
         member_tasks.tasks.spawn("events", events);
+        let participant = Arc::clone(&self.participant);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {
-                self.control_plane(&mut member_tasks, joined_as, cluster, &gossip).await
+                self.control_plane(&mut member_tasks, joined_as, (cluster, went_back), &gossip).await
             }
             Role::Worker => {
                 self.worker(&mut member_tasks, &gossip);
@@ -304,10 +303,32 @@ impl MemberRuntime {
             member_tasks.stop.cancel();
         }
         member_tasks.run().await;
-        if status.get(|node| node.stage == NodeLifecycleStage::Removed) {
+        if outranked.is_cancelled() {
+            participant.executor.restart();
+        } else if status.get(|node| node.stage == NodeLifecycleStage::Removed) {
             fatal_sender.send(FatalError::Removed(state_dir)).await.ok();
         }
         stop.cancelled().await;
+    }
+
+    /// Ends the member's tasks and its pods, as a removal does, once it must give way to another machine with its key.
+    /// The result is cancelled then.
+    fn watch_twins(&self, member_tasks: &mut MemberTasks) -> CancellationToken {
+        let PreparedNode { membership, addresses, .. } = &self.prepared;
+        let directory = membership.as_ref().map_or_default(NodeMembership::directory);
+        let former = twins::other_addresses(&directory, &self.me(), &addresses.first.announced);
+        let watch = Box::pin(instance::until_outranked(Arc::clone(&self.node), self.me(), former));
+        let (status, stop) = (self.status.clone(), member_tasks.stop.clone());
+        let outranked = CancellationToken::new();
+        let result = outranked.clone();
+        member_tasks.tasks.spawn("instance", async move {
+            if stop.run_until_cancelled(watch).await.is_some() {
+                outranked.cancel();
+                status.set_removed();
+            }
+            stop.cancelled().await;
+        });
+        result
     }
 
     fn announce_member(&self) {
@@ -421,14 +442,25 @@ impl MemberRuntime {
 
     /// Creates Raft's store before the membership is on disk, so a membership without a store means
     /// that the store was lost. A voter with an empty store could vote twice in one term.
-    async fn claim_store(&self, cluster: ClusterId, role: Role) -> Result<(), FatalError> {
+    ///
+    /// Returns the repair of a restored disk that an earlier run has begun.
+    async fn claim_store(&self, cluster: ClusterId, role: Role) -> Result<Option<WentBack>, FatalError> {
         if role == Role::Worker {
-            return Ok(());
+            return Ok(None);
         }
+        let state = Arc::clone(&self.prepared.state);
+        let store = muster_storage::StoreIdentity { node: self.me(), cluster };
+        let resume = move || {
+            let failed = |error: anyhow::Error| FatalError::state(state.path(), chain(&*error), &*error);
+            WentBack::resume(&state, &store).map_err(failed)
+        };
+        let resumed = tokio::task::spawn_blocking(resume).await;
+        let went_back = resumed.map_err(|_| FatalError::TaskPanicked("history"))??;
         let known = self.prepared.membership.is_some();
         let claimed =
             raft::prepare_store(self.prepared.state.raft(), self.me(), cluster, known).await;
-        claimed.map_err(|error| control_plane::raft_start_error(&error))
+        claimed.map_err(|error| control_plane::raft_start_error(&error))?;
+        Ok(went_back)
     }
 
     /// Starts the membership check. Restarts `musterd` once this node has another role, and stops the member's tasks once
@@ -451,6 +483,8 @@ impl MemberRuntime {
             check.run(fatal_sender, stop.clone()).await;
             stop.cancelled().await;
         });
+        let (state_dir, stop) = (self.prepared.state.path().to_owned(), member_tasks.stop.clone());
+        member_tasks.tasks.spawn("referral", former_cluster::delete_referral(state_dir, stop));
         let changed =
             role_change::wait(self.trust_store.trust(), self.me(), self.prepared.config.role);
         let (own, stop) = (Arc::clone(&self.participant), member_tasks.stop.clone());
@@ -471,6 +505,12 @@ impl MemberRuntime {
     fn me(&self) -> NodeId {
         self.prepared.identity.node_id()
     }
+}
+
+/// Stops the node with an error.
+async fn fail(fatal_sender: &mpsc::Sender<FatalError>, fatal: FatalError, stop: &CancellationToken) {
+    fatal_sender.send(fatal).await.ok();
+    stop.cancelled().await;
 }
 
 /// Tasks that must stop when the node is removed.

@@ -4,6 +4,7 @@
 mod blocker;
 mod components;
 mod config_file;
+mod former_cluster;
 mod machine;
 mod mounts;
 mod name;
@@ -28,6 +29,7 @@ use muster_units::units::etcd;
 use tracing::warn;
 
 pub use blocker::StartupBlocker;
+pub use former_cluster::leave_former_cluster;
 pub use token::NodeToken;
 pub use wait::wait;
 
@@ -37,11 +39,14 @@ use self::config_file::Configured;
 pub(crate) use self::mounts::{Mount, mount_points, real_path};
 use self::name::{NameChoice, NameSources};
 use crate::etcd::restore::{self, EtcdRestoreSource};
+use crate::machine::chosen_name::ChosenName;
 use crate::machine::identity::{self, BirthPromises};
 use crate::machine::membership_file::NodeMembership;
 use crate::machine::node_paths::{NodePaths, config_dir};
 use crate::machine::state_dir::StateDir;
 use crate::membership::address_selection::{self, AddressSelection};
+use crate::membership::former_cluster::pending_referral;
+use crate::membership::referral::Referral;
 use crate::membership::role_change;
 use crate::pki::imported_authorities;
 use crate::process::clock;
@@ -154,6 +159,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         None => file.state_dir(&sources)?,
     };
     check_state_dir(&state_dir)?;
+    let sources = sources.with(ChosenName::load(&state_dir)?);
     let mut membership = load_membership(&state_dir)?;
     // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
     // A member of Muster OS starts too, and asks the control plane for the time.
@@ -174,7 +180,12 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         NameChoice::Keep(name, ignored) => (name, Some(ignored)),
         NameChoice::Wait(condition) => return Err(StartupBlocker::Awaited(condition)),
     };
+    let referral = if membership.is_none() { pending_referral(&state_dir)? } else { None };
+    // The file of a former worker lacks what a founder needs.
+    let role = role.or((referral.is_some() && file.is_scrubbed()).then_some(Role::Worker));
     let Configured { mut config, token, role_origin } = file.effective(&name, role)?;
+    let hints = referral.iter().flat_map(|referral| &referral.addresses);
+    config.discovery.static_peers.extend(hints.map(ToString::to_string));
     check_encryption(&config)?;
     components::resolve(&mut config, &state_dir);
     if let Some(membership) = &membership {
@@ -184,7 +195,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
         config.check_devices_by_role().map_err(|problems| file.invalid(problems))?;
         check_authorities(&config)?;
     }
-    let token = node_token(token, membership.as_mut(), file)?;
+    let token = node_token(token, membership.as_mut(), referral, file)?;
     let member = known.as_ref().map(|(me, _)| me.node_id()).zip(membership.as_ref());
     let addresses = address_selection::choose(args.address, &config, member)?;
     let (mut etcd, mut etcd_problem) = (None, None);
@@ -220,16 +231,20 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     })
 }
 
-/// Returns the token of the file. Only a member starts without a usable one.
+/// Returns the token of the file. Only a member, or a machine with a referral, starts without a usable one.
 fn node_token(
     token: Result<muster_pki::token::Token, muster_config::ConfigError>,
     membership: Option<&mut NodeMembership>,
+    referral: Option<Referral>,
     file: &ConfigFile,
 ) -> Result<NodeToken, FatalError> {
     let problems = match token {
         Ok(token) => return Ok(NodeToken::usable(token, membership)),
         Err(problems) => problems,
     };
+    if let Some(referral) = referral {
+        return Ok(NodeToken::referred(referral));
+    }
     // A founder without a certificate may still have to commit the founding, with the token.
     match membership.filter(|known| known.certificate().is_some()) {
         Some(known) => {

@@ -1,11 +1,12 @@
 //! The token of this node. A new machine needs it, a member does not: its key is in the registry.
 
-use muster_pki::token::{Token, TokenId};
+use muster_pki::token::{Token, TokenId, TokenVerifier};
 use muster_types::error::chain;
 use tracing::warn;
 
 use crate::machine::membership_file::NodeMembership;
 use crate::machine::state_dir::StateDir;
+use crate::membership::referral::Referral;
 
 /// Token that this node proves to others, and the id under which it announces itself.
 #[derive(Debug, Clone)]
@@ -14,6 +15,8 @@ pub struct NodeToken {
     pub token: Token,
     /// Id of the token of the configuration, also if the configuration does not have it any more.
     pub id: TokenId,
+    /// Proves the token when this node joins.
+    pub verifier: TokenVerifier,
     /// Problems that make the token of the configuration unusable.
     pub(super) problems: Option<String>,
 }
@@ -25,14 +28,20 @@ impl NodeToken {
         if let Some(membership) = membership {
             membership.token_id = Some(id.clone());
         }
-        Self { token, id, problems: None }
+        Self { verifier: token.verifier(), token, id, problems: None }
     }
 
     /// Starts a member without its token. It has no problems if it has deleted the token itself.
     pub(super) fn unusable(membership: &NodeMembership, problems: Option<String>) -> Self {
         let token = Token::generate();
         let id = membership.token_id.clone().unwrap_or_else(|| token.id().clone());
-        Self { token, id, problems }
+        Self { verifier: token.verifier(), token, id, problems }
+    }
+
+    /// Starts a worker that has deleted its token, and whose cluster has given way.
+    pub(super) fn referred(referral: Referral) -> Self {
+        let Referral { token: id, verifier, .. } = referral;
+        Self { token: Token::generate(), id, verifier, problems: None }
     }
 
     /// Stores the id with the membership, if it differs.

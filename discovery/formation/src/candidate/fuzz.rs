@@ -40,7 +40,10 @@ fn hello() {
     };
     let prove = ProveRequest { token_id: "abcdefghij".to_owned(), proof: vec![1; 32] };
     let seeds = [
-        kind(0, &GreetRequest { candidate: Some(me.clone()), peers: vec![peer] }),
+        kind(
+            0,
+            &GreetRequest { candidate: Some(me.clone()), peers: vec![peer], former_members: None },
+        ),
         kind(1, &JoinRequest { candidate: Some(me), feature_level: 1, takes_any_role: false }),
         kind(2, &prove),
     ];

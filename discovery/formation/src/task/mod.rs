@@ -214,6 +214,9 @@ impl<N: PeerDialer> FormationTask<N> {
 
     /// Decides on the next step while nothing is promised.
     async fn decide(&mut self, now: Instant) -> Result<(), FormationError> {
+        if self.planner.has_met_twin() && self.birth.record().is_uncommitted() {
+            return Err(FormationError::Copied);
+        }
         // A founder may have lost its time since it voted. The authorities would be dated by it.
         if self.planner.unset_clock().is_none() && self.announce_birth() {
             return Ok(());
@@ -321,7 +324,7 @@ impl<N: PeerDialer> FormationTask<N> {
                     self.planner.on_peer_hints(&hints, now);
                     self.take_permit(permit, now).ok();
                 }
-                let GreetRequest { candidate: me, peers } = self.greeting(now);
+                let GreetRequest { candidate: me, peers, .. } = self.greeting(now);
                 // The peer may have disconnected.
                 reply.send(GreetReply { candidate: me, peers }).ok();
             }
@@ -376,7 +379,7 @@ impl<N: PeerDialer> FormationTask<N> {
         let clock_ms = (self.inputs.wall_clock)().as_millis();
         let permit = self.shared_permit().cloned();
         let candidate = hello::Candidate { clock_ms, permit, ..self.candidate.borrow().clone() };
-        GreetRequest { candidate: Some(candidate), peers }
+        GreetRequest { candidate: Some(candidate), peers, former_members: None }
     }
 
     /// Publishes this node's current description.

@@ -92,7 +92,7 @@ async fn attack(kind: Attack, lab: &Lab, config: &Config) {
             let founders = [founder(&(*n, handle.clone())), founder(other)];
             let message = to_wire(&message(kind, config, &attacker, founders));
             let (handle, key) = (handle.clone(), attacker.public_key());
-            let greeting = GreetRequest { candidate: Some(own.clone()), peers: Vec::new() };
+            let greeting = GreetRequest { candidate: Some(own.clone()), ..GreetRequest::default() };
             calls.spawn(async move {
                 let greeted = handle.greet(key, address(NOWHERE), greeting).await;
                 timeout(Duration::from_millis(5), handle.birth(key, message)).await.ok();

@@ -118,7 +118,7 @@ impl Node {
             wall_clock: || UnixMillis::from_millis(3_000_000_000_000),
             hook: FailPointHook::noop(),
         };
-        let network = QuicNetwork::new(endpoint, token.clone());
+        let network = QuicNetwork::new(endpoint, token);
         let (handle, task) =
             muster_formation::prepare(settings, store, network, discovery).unwrap();
         let handler = FormationHandler { token: token.clone(), formation: handle.clone() };

@@ -72,7 +72,8 @@ mod tests {
         join(&JoinRequest { candidate: Some(me()), feature_level: 1, takes_any_role: false })
             .unwrap();
         let hint = Hint { node_id: vec![1; 32], addresses: vec![], reachable: true };
-        greet(&GreetRequest { candidate: Some(me()), peers: vec![hint; 64] }).unwrap();
+        let peers = vec![hint; 64];
+        greet(&GreetRequest { candidate: Some(me()), peers, former_members: None }).unwrap();
     }
 
     #[test]
@@ -106,7 +107,11 @@ mod tests {
             join(&JoinRequest { candidate: None, feature_level: 1, takes_any_role: false })
                 .is_err()
         );
-        let greeting = |hint: Hint, n| GreetRequest { candidate: Some(me()), peers: vec![hint; n] };
+        let greeting = |hint: Hint, n| GreetRequest {
+            candidate: Some(me()),
+            peers: vec![hint; n],
+            former_members: None,
+        };
         assert!(greet(&greeting(Hint::default(), 65)).is_err());
         let hint = Hint { node_id: vec![0; 31], ..Hint::default() };
         assert!(greet(&greeting(hint, 1)).is_err());

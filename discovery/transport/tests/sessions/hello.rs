@@ -20,7 +20,7 @@ fn me() -> Candidate {
 }
 
 fn greeting() -> GreetRequest {
-    GreetRequest { candidate: Some(me()), peers: vec![] }
+    GreetRequest { candidate: Some(me()), ..GreetRequest::default() }
 }
 
 #[tokio::test]
