@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::marker::WentBack;
-use super::step::{Changes, Facts, Position, Step, next_step};
+use super::step::{Changes, Facts, Position, Step, is_replaced_by, next_step};
 use super::survey::{self, Survey};
 use super::set_aside;
 use crate::machine::state_dir::StateDir;
@@ -59,6 +59,8 @@ pub(crate) struct HistoryGuard {
 struct Findings {
     /// A fork stands until its node answers otherwise, or is removed.
     forks: BTreeMap<NodeId, wire::Fork>,
+    /// The nodes among those whose side has replaced this one.
+    replacing: BTreeSet<NodeId>,
     /// etcd's count of restarts when it last lost entries and this node acted on it.
     handled_exit: Option<u64>,
     last: Option<(Step, BTreeSet<NodeId>)>,
@@ -147,6 +149,9 @@ impl HistoryGuard {
         let lost_entries = lost_entries.or_else(|| self.lost_entries());
         let state = self.group.state_with_whole_log().await?;
         self.note_forks(&state, &survey, &mut findings.forks);
+        let replacing = survey.peers.iter().filter(|(node, peer)| is_replaced_by(&state, node, peer));
+        findings.replacing.extend(replacing.map(|(node, _)| *node));
+        findings.replacing.retain(|node| findings.forks.contains_key(node));
         let (lost, heard) = self.note_timelines(&survey);
         let gives_up = self.marker.as_ref().is_some_and(|marker| marker.gives_up);
         let facts = Facts {
@@ -154,6 +159,8 @@ impl HistoryGuard {
             state: &state,
             voters: self.group.voter_sets(),
             own: Position { has_fork: !findings.forks.is_empty(), ..survey.own },
+            reached: self.group.log_end().index,
+            is_replaced: !findings.replacing.is_empty(),
             peers: &survey.peers,
             workers: &survey.workers,
             old: &survey.old,
@@ -197,7 +204,7 @@ impl HistoryGuard {
         let before: BTreeSet<_> = forks.keys().copied().collect();
         forks.retain(|node, _| {
             let has_answered = survey.peers.contains_key(node) || survey.workers.contains_key(node);
-            !has_answered && !survey.old.contains(node) && !state.is_removed(node)
+            !has_answered && !survey.old.contains(node) && state.member(node).is_some()
         });
         for (node, peer) in &survey.peers {
             let Some(fork) = peer.fork else {
@@ -206,7 +213,8 @@ impl HistoryGuard {
             };
             let own = Some(changes(&self.group.me(), fork.own));
             let other = Some(changes(node, fork.other));
-            forks.insert(*node, wire::Fork { node: state.name_or_id(node), own, other });
+            let name = peer.name.as_ref().map_or_else(|| node.short(), ToString::to_string);
+            forks.insert(*node, wire::Fork { node: name, own, other });
         }
         for node in self.group.conflicting_peers().intersection(&survey.old) {
             forks.insert(*node, wire::Fork { node: state.name_or_id(node), own: None, other: None });

@@ -1,16 +1,15 @@
 //! What two control-plane nodes tell each other about their histories, and what each finds in the other's report. They
 //! use `muster-hello/1`, because a restored node may have a certificate that no node accepts any more.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_messages::node::{HistoryMark, SignedProgress};
-use muster_state::{ClusterState, LogEnd};
+use muster_state::{AuditAction, AuditEntry, ClusterState, LogEnd};
 use muster_transport::endpoint::RpcCaller;
 use muster_types::error::chain;
 use muster_types::etcd::EtcdGeneration;
-use muster_types::{LogIndex, NodeId, PublicKey, Role, Timeline, UnixMillis};
+use muster_types::{LogIndex, NodeId, NodeName, Role, Timeline, UnixMillis};
 use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_units::units::etcd::{DataEnd, LogComparison, LogEntries, LogTail, NAME};
 use prost::Message as _;
@@ -21,9 +20,8 @@ use tonic::Status;
 use tracing::warn;
 
 use super::step::{Changes, Position};
-use super::witness::Memory;
+use super::witness::{Memory, is_control_plane, own_chain};
 use crate::machine::state_dir::StateDir;
-use crate::membership::check::has_certificate;
 use crate::raft::RaftGroup;
 use crate::raft::codec::{decode, encode};
 use crate::status::LocalNode;
@@ -38,6 +36,8 @@ const MAX_ACTIONS: usize = 32;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Report {
+    /// The other history may not know the node.
+    pub(super) name: Option<NodeName>,
     /// Its node certificate, for a node whose directory is older than its role.
     pub(super) chain: Vec<Vec<u8>>,
     pub(super) position: Position,
@@ -99,11 +99,12 @@ impl OwnHistory {
         let etcd_runs = unit.as_ref().is_some_and(|unit| unit.pid.is_some());
         let generation = whole.etcd().node(&group.me()).map(|plan| plan.generation);
         let etcd = read_etcd(own, generation, etcd_runs).await;
+        let etcd = etcd.inspect_err(|error| warn!(error = chain(&**error), "cannot read etcd's log"));
+        let (is_unreadable, etcd) = (etcd.is_err(), etcd.ok().flatten().map(Arc::new));
         let (mark, state) = (group.history_mark().await, group.state());
         // After a power cut a node may not know that its last entries are committed.
-        let actions = whole.audit().rev().filter(|entry| entry.is_ok()).take(MAX_ACTIONS);
-        let trust = Arc::clone(&own.trust.borrow());
-        let chain = trust.credentials.iter().flat_map(|own| own.chain());
+        let actions = whole.audit().rev().filter(|entry| is_change(entry)).take(MAX_ACTIONS);
+        let chain = own_chain(&own.trust.borrow());
         let notes = own.history.lock();
         let position = Position {
             log: group.log_end(),
@@ -115,9 +116,11 @@ impl OwnHistory {
             is_held: standing.holds_etcd && !etcd_runs,
             etcd: generation.zip(etcd.as_ref().map(|etcd| etcd.end)),
             etcd_serves: unit.is_some_and(|unit| unit.health.is_healthy()),
+            is_unreadable,
         };
         let report = Report {
-            chain: chain.map(|der| der.to_vec()).collect(),
+            name: Some(own.name.clone()),
+            chain,
             position,
             memory: Memory::of(&state),
             mark: mark.encode_to_vec(),
@@ -147,7 +150,8 @@ impl OwnHistory {
             || group.excludes(peer, &mark).await
             || (etcd.conflicts && other.etcd_origin == self.report.etcd_origin);
         let actions = missing_actions(&self.whole, &other.actions);
-        Ok(Verdict { conflicts, lacks: Changes { etcd_writes: etcd.missing_writes, actions } })
+        let etcd_writes = etcd.missing_writes.max(other.position.is_unreadable.into());
+        Ok(Verdict { conflicts, lacks: Changes { etcd_writes, actions } })
     }
 
     async fn compare_etcd(&self, tail: Option<LogTail>) -> Result<LogComparison, Status> {
@@ -167,6 +171,11 @@ fn unreadable(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::unavailable(chain(error))
 }
 
+/// Nobody would miss a recovery: it only continues other data.
+fn is_change(entry: &AuditEntry) -> bool {
+    entry.is_ok() && entry.action != AuditAction::Recover.to_string()
+}
+
 /// Counts the actions after the last one that `state` has too.
 fn missing_actions(state: &ClusterState, actions: &[(LogIndex, UnixMillis)]) -> usize {
     let has = |action: &(LogIndex, UnixMillis)| {
@@ -175,13 +184,14 @@ fn missing_actions(state: &ClusterState, actions: &[(LogIndex, UnixMillis)]) -> 
     actions.iter().take_while(|action| !has(action)).count()
 }
 
-/// Returns `None` if the generation has no data, or they cannot be read. etcd does not start with such data.
+/// Returns `None` if the generation has no data.
 async fn read_etcd(
     own: &LocalNode,
     generation: Option<EtcdGeneration>,
     is_running: bool,
-) -> Option<Arc<EtcdLog>> {
-    let (dir, generation) = (EtcdDir::new(StateDir::etcd_in(&own.paths.state_dir)), generation?);
+) -> anyhow::Result<Option<EtcdLog>> {
+    let Some(generation) = generation else { return Ok(None) };
+    let dir = EtcdDir::new(StateDir::etcd_in(&own.paths.state_dir));
     let read = move || -> anyhow::Result<Option<EtcdLog>> {
         let GenerationState::Intact(record) = dir.generation_state(generation)? else {
             return Ok(None);
@@ -199,16 +209,13 @@ async fn read_etcd(
         let end = LogEnd { term, leader: NodeId::default(), index: LogIndex(index) };
         Ok(Some(EtcdLog { data, end, entries }))
     };
-    let read = spawn_blocking(read).await.unwrap_or_else(|error| Err(io::Error::from(error).into()));
-    let failed = |error: &anyhow::Error| warn!(error = chain(&**error), "cannot compare etcd's log");
-    read.inspect_err(failed).ok()?.map(Arc::new)
+    spawn_blocking(read).await?
 }
 
-/// Returns true if the holder of `key` is a control-plane node by the directory or by its certificate.
-pub(super) fn is_control_plane(own: &LocalNode, key: &PublicKey, chain: &[Vec<u8>]) -> bool {
-    let trust = Arc::clone(&own.trust.borrow());
-    trust.control_plane().any(|(_, peer)| peer.public_key == *key)
-        || has_certificate(&trust, key, chain.to_vec())
+/// Returns true for a node that an operator has given up. It is fenced instead.
+fn is_left_behind(state: &ClusterState, node: &NodeId, report: &Report) -> bool {
+    let is_forgotten = state.member(node).is_none() && report.memory.roles.timeline < state.timeline();
+    state.is_removed(node) || (is_forgotten && state.was_recovered_by_operator())
 }
 
 /// Answers the encoded report of another node. Changes nothing; this node's own comparison follows if there is a reason.
@@ -218,7 +225,11 @@ pub(crate) async fn answer(
     report: &[u8],
 ) -> Result<Vec<u8>, Status> {
     let other: Report = decode(report, "report of a history")?;
-    if !is_control_plane(own, &caller.public_key, &other.chain) {
+    let trust = Arc::clone(&own.trust.borrow());
+    let is_trusted = is_control_plane(&trust, &caller.public_key, &other.chain);
+    // A node must compare before its demotion erases its data, also after a rotation of the CAs.
+    let demoted = own.status.group().map(|group| group.state().demoted_index(&caller.node_id));
+    if !is_trusted && demoted.unwrap_or_default() == LogIndex::default() {
         return Err(Status::permission_denied(""));
     }
     if own.role == Role::Worker {
@@ -227,22 +238,21 @@ pub(crate) async fn answer(
     }
     let group = timeout(START_TIMEOUT, own.status.clone().wait_for_group()).await;
     let group = group.ok().flatten().ok_or_else(|| Status::unavailable("Raft has not started"))?;
-    if group.state().is_removed(&caller.node_id) {
+    if is_left_behind(&group.state(), &caller.node_id, &other) {
         return Err(Status::permission_denied(""));
     }
     let history = OwnHistory::read(own, &group).await?;
     let verdict = history.judge(&group, &caller.node_id, &other).await?;
     let is_known = group.standing().borrow().apart.contains(&caller.node_id);
-    let is_unknown = caller.role != Some(Role::ControlPlane);
-    let lost = other.lost.filter(|_| !verdict.conflicts && !is_known);
-    let mut notes = own.history.lock();
-    if is_unknown {
-        notes.callers.insert(caller.node_id, caller.remote);
+    let lost = other.lost.filter(|_| is_trusted && !verdict.conflicts && !is_known);
+    if is_trusted && caller.role != Some(Role::ControlPlane) {
+        group.change_standing(|now| now.introduced.extend([(caller.node_id, caller.remote)]));
     }
+    let mut notes = own.history.lock();
     let has_news = verdict.conflicts != is_known || lost > notes.lost || other.is_starting;
     let remembers_more = other.memory.stored.get(&group.me()) > Some(&group.log_end().index);
     let needs_repair = remembers_more || other.position.went_back.is_some();
-    if has_news || (notes.went_back.is_none() && needs_repair) {
+    if is_trusted && (has_news || (notes.went_back.is_none() && needs_repair)) {
         group.request_survey();
     }
     notes.lost = notes.lost.max(lost);

@@ -9,7 +9,7 @@ use muster_state::command::RecoverCluster;
 use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{AuditActor, ClusterState, LogEnd, RolesVersion};
 use muster_types::etcd::EtcdGeneration;
-use muster_types::{LogIndex, NodeId, Timeline};
+use muster_types::{LogIndex, NodeId, NodeName, Timeline};
 use serde::{Deserialize, Serialize};
 
 use super::witness::Memory;
@@ -31,6 +31,8 @@ pub(super) struct Position {
     /// The end of its etcd's data.
     pub(super) etcd: Option<(EtcdGeneration, LogEnd)>,
     pub(super) etcd_serves: bool,
+    /// Its etcd has data that cannot be read. They may be the newest.
+    pub(super) is_unreadable: bool,
 }
 
 /// Changes that somebody would miss. Elections and reports are none.
@@ -57,6 +59,7 @@ pub(super) struct Fork {
 /// A control-plane node that has answered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Peer {
+    pub(super) name: Option<NodeName>,
     pub(super) position: Position,
     pub(super) memory: Memory,
     pub(super) fork: Option<Fork>,
@@ -71,6 +74,10 @@ pub(super) struct Facts<'a> {
     /// Raft's voters; two sets while they change.
     pub(super) voters: Vec<BTreeSet<NodeId>>,
     pub(super) own: Position,
+    /// The end of this node's log after all answers. It may have grown since `own`, and with it what the others remember.
+    pub(super) reached: LogIndex,
+    /// A node with another history has replaced this node's side, and has not given up since.
+    pub(super) is_replaced: bool,
     pub(super) peers: &'a BTreeMap<NodeId, Peer>,
     pub(super) workers: &'a BTreeMap<NodeId, Option<Memory>>,
     /// Nodes that are too old to say whether they lead.
@@ -113,6 +120,14 @@ pub(super) enum Step {
     Wait,
 }
 
+/// After a change of the control plane both sides of a fork may have a quorum. The one that has missed it stops serving.
+pub(super) fn is_replaced_by(state: &ClusterState, node: &NodeId, peer: &Peer) -> bool {
+    let is_new = !state.control_plane_ids().contains(node);
+    peer.fork.is_some()
+        && peer.position.has_leader
+        && (peer.position.roles, is_new) > (state.roles_version(), false)
+}
+
 pub(super) fn next_step(facts: &Facts) -> Step {
     if let Some(step) = facts.settle_forks() {
         return step;
@@ -132,12 +147,17 @@ pub(super) fn next_step(facts: &Facts) -> Step {
 }
 
 impl Facts<'_> {
-    /// The control-plane nodes that have not answered.
+    /// The nodes that may have newer data, and have not shown their logs.
     pub(super) fn silent(&self) -> BTreeSet<NodeId> {
-        let mut nodes = self.state.control_plane_ids();
-        nodes.retain(|node| {
-            *node != self.me && !self.peers.contains_key(node) && !self.workers.contains_key(node)
+        let newest = self.positions().map(|(_, position)| position.log.index).max();
+        let current = self.witnesses().filter(|it| it.roles.timeline >= self.state.timeline());
+        // They may have joined the control plane after all images.
+        let later = current.flat_map(|memory| &memory.stored).filter(|(node, stored)| {
+            Some(**stored) > newest && !self.workers.contains_key(*node) && !self.state.is_removed(node)
         });
+        let mut nodes = self.state.control_plane_ids();
+        nodes.extend(later.map(|(node, _)| *node));
+        nodes.retain(|node| self.position(node).is_none());
         nodes
     }
 
@@ -158,8 +178,8 @@ impl Facts<'_> {
     fn is_complete(&self) -> bool {
         self.state.feature_level() >= ONE_HISTORY
             && self.silent().is_empty()
-            && !self.own.has_fork
-            && self.peers.values().all(|peer| peer.fork.is_none() && !peer.position.has_fork)
+            && self.positions().all(|(_, position)| !position.has_fork && !position.is_unreadable)
+            && self.peers.values().all(|peer| peer.fork.is_none())
     }
 
     fn lost(&self) -> Option<Timeline> {
@@ -178,16 +198,13 @@ impl Facts<'_> {
             let is_frozen = self.own.is_held && self.is_out;
             return Some(if is_frozen { Step::GiveUp(*node) } else { Step::Pause });
         }
-        // After a change of roles both sides may have a quorum. The one with the older roles stops serving.
-        let is_replaced = forks()
-            .any(|(_, peer, _)| peer.position.has_leader && peer.position.roles > self.own.roles);
-        is_replaced.then_some(Step::Pause)
+        self.is_replaced.then_some(Step::Pause)
     }
 
     /// Returns the last entry that a memory knows this node to have stored, if its log lacks that.
     fn forgotten(&self, memory: &Memory) -> Option<LogIndex> {
         let counts = memory.roles >= self.promoted && memory.roles.timeline >= self.state.timeline();
-        memory.stored.get(&self.me).copied().filter(|stored| counts && *stored > self.own.log.index)
+        memory.stored.get(&self.me).copied().filter(|stored| counts && *stored > self.reached)
     }
 
     fn witnesses(&self) -> impl Iterator<Item = &Memory> {
@@ -228,11 +245,12 @@ impl Facts<'_> {
             let is_source = self.position(node).is_some_and(|it| self.is_source(node, it));
             self.etcd_end(node).is_some() && (is_sound(node) || is_source)
         });
-        // Every watch must end, and a member that still served would lose its last writes.
-        if self.lost().is_some() && self.state.etcd().has_majority(is_sound) {
+        let needs_source = !has_etcd || self.lost().is_some();
+        // An etcd that still served would lose its last writes.
+        let may_serve = self.lost().is_some() && self.state.etcd().has_majority(is_sound);
+        if needs_source && (may_serve || self.etcd_serves()) {
             return None;
         }
-        let needs_source = !has_etcd || self.lost().is_some();
         let etcd_source = if needs_source { self.newest_etcd() } else { None };
         let is_due = if self.positions().any(|(_, position)| position.has_leader) {
             self.own.is_leader && etcd_source.is_some()
@@ -252,6 +270,13 @@ impl Facts<'_> {
             etcd_source,
             by: AuditActor::Cluster,
         })
+    }
+
+    /// A learner counts as healthy without a majority too.
+    fn etcd_serves(&self) -> bool {
+        let votes = |node: &NodeId| self.state.etcd().node(node).is_some_and(|it| it.phase.has_vote());
+        let others = self.same_history().map(|(node, peer)| (node, &peer.position));
+        others.chain([(&self.me, &self.own)]).any(|(node, it)| it.etcd_serves && votes(node))
     }
 
     fn newest_etcd(&self) -> Option<NodeId> {
@@ -297,9 +322,7 @@ impl Facts<'_> {
         if self.is_source(&self.me, &self.own) {
             return Step::ReleaseEtcd { keeps_data: true };
         }
-        let votes = |node: &NodeId| self.state.etcd().node(node).is_some_and(|it| it.phase.has_vote());
-        let serves = self.same_history().any(|(node, peer)| votes(node) && peer.position.etcd_serves);
-        if serves || self.own.etcd.is_none() || !self.old.is_empty() {
+        if self.etcd_serves() || (self.own.etcd.is_none() && !self.own.is_unreadable) || !self.old.is_empty() {
             return Step::ReleaseEtcd { keeps_data: false };
         }
         Step::Wait

@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use tonic::Status;
 use tracing::debug;
 
-use super::report::{Answer, OwnHistory, Report, is_control_plane};
+use super::report::{Answer, OwnHistory, Report};
 use super::step::{Fork, Peer, Position};
-use super::witness::{self, Memory};
-use crate::raft::RaftGroup;
+use super::witness::{self, Memory, is_control_plane};
+use crate::raft::{RaftGroup, Standing};
 use crate::raft::codec::{decode, encode};
 use crate::status::LocalNode;
 
@@ -28,6 +28,9 @@ const DIAL_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Time limit for the answer of a node that runs. It may have to open its store, and to read etcd's log.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same for a worker. It answers from memory, and must not be able to delay the control plane.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Workers that a node without a leader asks.
 const MAX_WORKERS: usize = 8;
@@ -55,22 +58,25 @@ enum Reply {
 pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, Status> {
     let history = OwnHistory::read(own, group).await?;
     let trust = Arc::clone(&own.trust.borrow());
-    let callers = own.history.lock().callers.clone();
+    let Standing { introduced, apart, .. } = group.standing().borrow().clone();
     let mut targets: BTreeMap<_, _> =
-        callers.into_iter().map(|(node, address)| (node, vec![address])).collect();
+        introduced.iter().map(|(node, address)| (*node, vec![*address])).collect();
     let control_plane: BTreeSet<_> = trust.control_plane().map(|(node, _)| *node).collect();
     let workers = witness::workers(&trust).take(if group.has_live_leader() { 0 } else { MAX_WORKERS });
-    for node in control_plane.iter().copied().chain(workers) {
+    for node in control_plane.iter().chain(&apart).copied().chain(workers) {
         let known = trust.directory.get(&node).into_iter().flat_map(|peer| &peer.addresses);
         targets.entry(node).or_default().extend(known);
     }
     let state = group.state();
     targets.retain(|node, _| *node != group.me() && !state.is_removed(node));
     drop(state);
-    let history = &history;
+    let is_peer =
+        |node: &NodeId| control_plane.contains(node) || introduced.contains_key(node) || apart.contains(node);
+    let (history, is_peer) = (&history, &is_peer);
     let asked = targets.iter().map(|(node, addresses)| async move {
         let session = dial(own, *node, addresses).await?;
-        let reply = timeout(ANSWER_TIMEOUT, Box::pin(ask(own, group, history, &session))).await;
+        let limit = if is_peer(node) { ANSWER_TIMEOUT } else { WORKER_TIMEOUT };
+        let reply = timeout(limit, Box::pin(ask(own, group, history, &session))).await;
         let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         let failed = |status: &Status| debug!(peer = %node.short(), %status, "no comparison");
         Some((*node, reply.inspect_err(failed).ok()?))
@@ -85,10 +91,13 @@ pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, St
                 survey.changed_at.insert(node, changed_at);
             }
             Reply::Worker(memory) => drop(survey.workers.insert(node, memory)),
-            Reply::Old => survey.old.extend(control_plane.get(&node)),
+            Reply::Old => survey.old.extend(Some(node).filter(is_peer)),
         }
     }
-    own.history.lock().callers.retain(|node, _| survey.peers.contains_key(node));
+    group.change_standing(|now| {
+        now.introduced.retain(|node, _| survey.peers.contains_key(node) || !introduced.contains_key(node));
+        now.was_answered = !survey.peers.is_empty() || !survey.old.is_empty();
+    });
     Ok(survey)
 }
 
@@ -133,12 +142,12 @@ async fn ask(
             return Ok(Reply::Worker(Memory::verify(&signed, &own.trust.borrow())));
         }
     };
-    if !is_control_plane(own, &session.peer(), &report.chain) {
+    if !is_control_plane(&own.trust.borrow(), &session.peer(), &report.chain) {
         return Err(Status::permission_denied("it is no control-plane node"));
     }
     let of_own = history.judge(group, &session.node_id(), &report).await?;
-    let Report { position, memory, changed_at, .. } = *report;
+    let Report { name, position, memory, changed_at, .. } = *report;
     let fork = (of_own.conflicts || of_peer.conflicts)
         .then_some(Fork { own: of_peer.lacks, other: of_own.lacks });
-    Ok(Reply::Peer(Box::new(Peer { position, memory, fork }), changed_at))
+    Ok(Reply::Peer(Box::new(Peer { name, position, memory, fork }), changed_at))
 }

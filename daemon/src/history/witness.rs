@@ -11,13 +11,14 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{ClusterState, Era, RolesVersion};
 use muster_transport::endpoint::ClusterTrust;
-use muster_types::{LogIndex, NodeId, Role};
+use muster_types::{LogIndex, NodeId, PublicKey, Role};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
 
+use crate::membership::check::has_certificate;
 use crate::raft::RaftGroup;
 use crate::raft::codec::{decode, encode};
 use crate::raft::grpc_status::unavailable;
@@ -55,10 +56,9 @@ impl Memory {
 
     /// Returns the record, if a control-plane node has signed it.
     pub(super) fn verify(signed: &SignedProgress, trust: &ClusterTrust) -> Option<Self> {
-        let author = NodeId::try_from(signed.signer.as_slice()).ok()?;
-        let (_, peer) = trust.control_plane().find(|(node, _)| **node == author)?;
-        let message = [LABEL, &signed.record].concat();
-        identity::verify(&peer.public_key, &message, &signed.signature).then_some(())?;
+        let key = PublicKey::try_from(signed.signer.as_slice()).ok()?;
+        is_control_plane(trust, &key, &signed.certificate_chain).then_some(())?;
+        identity::verify(&key, &[LABEL, &signed.record].concat(), &signed.signature).then_some(())?;
         decode(&signed.record, "record of progress").ok()
     }
 
@@ -67,6 +67,17 @@ impl Memory {
         self.roles.timeline >= state.timeline()
             && self.era.is_some_and(|era| state.excludes_era(era, self.index))
     }
+}
+
+/// Returns true if the holder of `key` is a control-plane node by the directory or by its certificate.
+pub(super) fn is_control_plane(trust: &ClusterTrust, key: &PublicKey, chain: &[Vec<u8>]) -> bool {
+    trust.control_plane().any(|(_, peer)| peer.public_key == *key)
+        || has_certificate(trust, key, chain.to_vec())
+}
+
+/// Returns this node's certificate, DER.
+pub(super) fn own_chain(trust: &ClusterTrust) -> Vec<Vec<u8>> {
+    trust.credentials.iter().flat_map(|own| own.chain()).map(|der| der.to_vec()).collect()
 }
 
 /// Returns the workers in the order in which they are asked.
@@ -138,5 +149,6 @@ pub(crate) async fn answer(
     };
     let record = encode(&current);
     let signature = identity.sign(&[LABEL, &record].concat()).to_vec();
-    Ok(SignedProgress { record, signer: group.me().to_vec(), signature })
+    let signer = identity.public_key().as_bytes().to_vec();
+    Ok(SignedProgress { record, signer, signature, certificate_chain: own_chain(&trust) })
 }

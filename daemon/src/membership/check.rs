@@ -10,7 +10,7 @@
 
 mod sampler;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -97,6 +97,8 @@ enum MembershipAnswer {
     /// A member that cannot decide now answers at an unknown address; this directory has it.
     Moved(MemberDirectory),
     Removed(Removal),
+    /// A later timeline does not know this node.
+    Forgotten(Removal),
     /// The cluster has given way to another one.
     GaveWay(Box<Referral>),
     Unknown,
@@ -169,9 +171,12 @@ impl MembershipCheck {
             let mut answers: FuturesUnordered<_> =
                 self.missing_addresses(&trust).into_iter().map(ask).collect();
             while let Some(answer) = answers.next().await {
-                if let Ok(Some(MembershipAnswer::Removed(removal))) = answer
-                    && removal.timeline > self.trust_store.timeline()
-                {
+                let removal = match answer {
+                    Ok(Some(MembershipAnswer::Removed(removal))) => removal,
+                    Ok(Some(MembershipAnswer::Forgotten(it))) if !self.has_forked().await => it,
+                    _ => continue,
+                };
+                if removal.timeline > self.trust_store.timeline() {
                     return removal;
                 }
             }
@@ -223,11 +228,14 @@ impl MembershipCheck {
             }
             match answer {
                 MembershipAnswer::Removed(removal) => return Ending::Removed(removal),
+                MembershipAnswer::Forgotten(removal) if !self.has_forked().await => {
+                    return Ending::Removed(removal);
+                }
                 MembershipAnswer::GaveWay(referral) => return Ending::GaveWay(referral),
                 MembershipAnswer::Confirmed(membership) => {
                     let is_foreign = self.is_of_other_history(&membership).await;
                     info!("a member confirmed this node and renewed its certificate");
-                    if let Some(certificate) = membership.certificate() {
+                    if let Some(certificate) = membership.certificate().filter(|_| !is_foreign) {
                         let problem = self.store_certificate(certificate).await;
                         if let Some(problem) = &problem {
                             warn!(waiting_for = problem, "a new certificate is due at once");
@@ -252,7 +260,7 @@ impl MembershipCheck {
                         .set_directory(directory, muster_state::RolesVersion::default())
                         .await;
                 }
-                MembershipAnswer::Moved(_) | MembershipAnswer::Unknown => {}
+                MembershipAnswer::Forgotten(_) | MembershipAnswer::Moved(_) | MembershipAnswer::Unknown => {}
             }
             steps.pause(pause).await;
         }
@@ -260,10 +268,27 @@ impl MembershipCheck {
 
     /// Returns true if the answer may be of a history that lacks this node's data. Its demotion there must not erase them.
     async fn is_of_other_history(&self, answer: &NodeMembership) -> bool {
-        let Some(group) = self.group() else { return false };
-        let is_demoted = answer.role_of(&self.me) != Some(self.role);
-        let is_apart = !group.standing().borrow().apart.is_empty();
-        is_apart || (is_demoted && group.has_forked().await)
+        if self.role == Role::Worker {
+            return false;
+        }
+        let Some(group) = self.group() else { return true };
+        if answer.role_of(&self.me) == Some(self.role) {
+            return !group.standing().borrow().apart.is_empty();
+        }
+        let directory = answer.directory();
+        let peers = directory.iter().filter(|(_, peer)| peer.role == Role::ControlPlane);
+        let peers = peers.filter_map(|(node, peer)| Some((*node, *peer.addresses.first()?)));
+        let standing = group.compare_with(&peers.collect()).await;
+        !standing.was_answered || !standing.apart.is_empty()
+    }
+
+    /// Returns true if this node has data that restored nodes lack. Only an operator gives those up.
+    async fn has_forked(&self) -> bool {
+        if self.role == Role::Worker {
+            return false;
+        }
+        let Some(group) = self.status.reader().wait_for_group().await else { return false };
+        !group.compare_with(&BTreeMap::new()).await.apart.is_empty()
     }
 
     fn has_new_members(&self, before: &ClusterTrust) -> bool {
@@ -414,7 +439,7 @@ impl MembershipCheck {
                 if refusal.reason() == Reason::NotAMember
                     && timeline > self.trust_store.timeline() =>
             {
-                Some(MembershipAnswer::Removed(Removal { timeline, reset: None }))
+                Some(MembershipAnswer::Forgotten(Removal { timeline, reset: None }))
             }
             // After a move of all members none has a leader, so they must find each other by this.
             renew_reply::Outcome::Refused(_) | renew_reply::Outcome::Renewed(_) => {

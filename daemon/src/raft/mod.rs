@@ -45,7 +45,7 @@ pub use group::RaftGroup;
 pub(crate) use lease::AddressLease;
 pub(crate) use lease_table::LEASE_TIME;
 pub use membership::{MembershipChangeError, MembershipLock};
-pub(crate) use standing::RaftPart;
+pub(crate) use standing::{RaftPart, Standing};
 pub(crate) use start::prepare_store;
 pub use start::{RaftStartOptions, RaftTask, StartError, start};
 pub use takeover::TakeoverError;

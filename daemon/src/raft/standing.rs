@@ -2,6 +2,7 @@
 //! with two histories must not exchange entries. `crate::history` decides that; this module enforces it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use muster_types::{LogIndex, NodeId};
 use openraft::rt::WatchReceiver as _;
@@ -30,6 +31,10 @@ pub(crate) struct Standing {
     pub(crate) apart: BTreeSet<NodeId>,
     /// Number of finished comparisons with the other nodes.
     pub(crate) surveys: u64,
+    /// A control-plane node has answered the last one.
+    pub(crate) was_answered: bool,
+    /// Nodes of the control plane that the directory may not have as such. The next comparison asks them too.
+    pub(crate) introduced: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl RaftGroup {
@@ -79,16 +84,17 @@ impl RaftGroup {
         self.survey_requests.notified().await;
     }
 
-    /// Returns true if a comparison that begins after this call finds another history.
-    pub(crate) async fn has_forked(&self) -> bool {
+    /// Returns the standing after a comparison that begins after this call, and asks these nodes too.
+    pub(crate) async fn compare_with(&self, nodes: &BTreeMap<NodeId, SocketAddr>) -> Standing {
         let mut standing = self.standing();
         // The first one may have begun before.
         for _ in 0..2 {
             let before = standing.borrow().surveys;
+            self.change_standing(|now| now.introduced.extend(nodes));
             self.request_survey();
             standing.wait_for(|now| now.surveys > before).await.ok(); // `self` has the sender
         }
-        !standing.borrow().apart.is_empty()
+        standing.borrow().clone()
     }
 
     /// On the leader: the last committed entry that each node has stored.

@@ -1,13 +1,11 @@
 //! What this node has heard and found about restored disks. The APIs and `crate::history` share it.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_messages::node::SignedProgress;
 use muster_messages::operator::HistoryStatus;
 use muster_pki::identity::IdentityKey;
-use muster_types::{NodeId, Timeline};
+use muster_types::Timeline;
 
 /// The notes behind their lock.
 #[derive(Debug, Default)]
@@ -31,8 +29,6 @@ pub(crate) struct HistoryNotes {
     pub(crate) heard: Timeline,
     /// Set while this node's disk counts as gone back: its timeline when it learned that.
     pub(crate) went_back: Option<Timeline>,
-    /// Nodes with the keys of the control plane that have asked for a comparison, and that the directory has as none.
-    pub(crate) callers: BTreeMap<NodeId, SocketAddr>,
     /// `None` if there is nothing to report.
     pub(crate) status: Option<HistoryStatus>,
 }

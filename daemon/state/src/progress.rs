@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use muster_types::{LogIndex, NodeId, UnixMillis};
+use muster_types::{LogIndex, NodeId, Timeline, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::{ApplyContext, ClusterState, CommandOutcome};
@@ -37,6 +37,8 @@ pub(super) struct Progress {
     /// Index of the last record with another revision or a new era.
     changed_index: LogIndex,
     eras: VecDeque<Era>,
+    /// The timeline of the last recovery that the cluster has made by itself.
+    pub(super) repaired: Timeline,
 }
 
 impl Progress {
@@ -50,6 +52,11 @@ impl ClusterState {
     /// The last entry that each node is known to have stored. A demoted node keeps its value: its image may return.
     pub fn stored_indices(&self) -> &BTreeMap<NodeId, LogIndex> {
         &self.progress.stored
+    }
+
+    /// Returns true if an operator has begun this timeline, and so has given up the nodes that it lacks.
+    pub fn was_recovered_by_operator(&self) -> bool {
+        self.timeline() > self.progress.repaired
     }
 
     /// The era of the last command; `None` below feature level 7.

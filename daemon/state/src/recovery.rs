@@ -237,6 +237,11 @@ impl ClusterState {
         }
         self.check_recover(recover)?;
         self.timeline = recover.timeline;
+        if recover.by == AuditActor::Cluster
+            && self.feature_level() >= super::feature_level::ONE_HISTORY
+        {
+            self.progress.repaired = recover.timeline;
+        }
         self.pause_rollout(at);
         self.cancel_restore();
         for node in &recover.lost {

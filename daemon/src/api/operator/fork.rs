@@ -50,19 +50,21 @@ impl OperatorContext {
         keep: &str,
     ) -> Result<wire::PlanRecoveryReply, Status> {
         let state = self.group.state();
-        let kept = state.find(keep).map_err(|error| Status::not_found(error.to_string()))?;
-        let nodes = self.ask_both_sides(caller, &state, kept.id).await;
-        if nodes.iter().any(|node| node.name == kept.name.as_str() && node.raft.is_none()) {
-            return Err(refusal(&format!("{} does not answer", kept.name)));
+        // The restored side may not know a node that has joined later.
+        let known = state.find(keep).ok();
+        let kept = known.map_or(keep, |member| member.name.as_str());
+        let nodes = self.ask_both_sides(caller, &state, known.map(|member| member.id)).await;
+        if nodes.iter().any(|node| node.name == kept && node.raft.is_none()) {
+            return Err(refusal(&format!("{kept} does not answer")));
         }
-        let losers = losers(&nodes, kept.name.as_str());
+        let losers = losers(&nodes, kept);
         if losers.is_empty() {
-            let why = format!("no node that answers has another history than {}", kept.name);
-            return Err(refusal(&why));
+            state.find(keep).map_err(|error| Status::not_found(error.to_string()))?;
+            return Err(refusal(&format!("no node that answers has another history than {kept}")));
         }
         let loss = losers.values().flatten().max_by_key(|it| (it.changed_ms, it.etcd_writes));
         let (loss, giving_up) = (loss.copied(), losers.into_keys().collect::<Vec<_>>());
-        let sum = digest(&SHA256, format!("{} {}", kept.id, giving_up.join(" ")).as_bytes());
+        let sum = digest(&SHA256, format!("{kept} {}", giving_up.join(" ")).as_bytes());
         let code = HEXLOWER.encode(&sum.as_ref()[..4]);
         let plan = wire::RecoveryPlan { code, giving_up, loss, ..Default::default() };
         Ok(wire::PlanRecoveryReply { forks: describe_forks(&nodes), nodes, plan: Some(plan) })
@@ -73,12 +75,12 @@ impl OperatorContext {
         &self,
         caller: &CallContext,
         state: &ClusterState,
-        kept: muster_types::NodeId,
+        kept: Option<muster_types::NodeId>,
     ) -> Vec<wire::NodeInventory> {
         let apart = self.group.standing().borrow().apart.clone();
         let members = state
             .members()
-            .filter(|it| it.is_control_plane() || it.id == kept || apart.contains(&it.id));
+            .filter(|it| it.is_control_plane() || Some(it.id) == kept || apart.contains(&it.id));
         let members: Vec<_> = members.collect();
         let answers = join_all(members.iter().map(|member| self.ask(caller, member))).await;
         answers.into_iter().flatten().collect()

@@ -48,6 +48,8 @@ fn decide(me: u8, own: Position, peers: &[(u8, Peer)], change: impl FnOnce(&mut 
         state: &state,
         voters: vec![state.control_plane_ids()],
         own,
+        reached: own.log.index,
+        is_replaced: false,
         peers: &peers,
         workers: &no_workers,
         old: &no_old,
@@ -72,6 +74,8 @@ fn only_a_peer_that_remembers_more_shows_a_restored_disk() {
     assert_eq!(step(sound(20, 20), &[]), Step::TakePart);
     assert_eq!(step(sound(20, 20), &with(20)), Step::TakePart, "it has only been off");
     assert_eq!(step(sound(20, 20), &with(21)), Step::GoBack);
+    let grown = |facts: &mut Facts| facts.reached = LogIndex(21);
+    assert_eq!(decide(1, sound(20, 20), &with(21), grown), Step::TakePart, "it has gone on meanwhile");
     let promoted = |facts: &mut Facts| facts.promoted.index = LogIndex(25);
     assert_eq!(decide(1, sound(0, 0), &with(21), promoted), Step::TakePart, "a former log");
 }
