@@ -119,6 +119,9 @@ pub(super) struct NodeView {
     /// The command that reads its log if it runs Muster OS and has stopped.
     #[serde(skip)]
     os_logs: Option<String>,
+    /// The condition `history` has the next step for it.
+    #[serde(skip)]
+    is_history_open: bool,
     version: Option<String>,
     /// `None` without `muster-init`.
     pub(super) release: Option<String>,
@@ -269,7 +272,7 @@ impl NodeView {
     /// The next step for a member that is not ready. A removal needs a majority.
     fn next_step(&self, is_stale: bool) -> Option<String> {
         let was_asked = self.unreachable.as_deref() != Some(NOT_ASKED);
-        let name = self.name.as_ref().filter(|_| was_asked && !self.ready)?;
+        let name = self.name.as_ref().filter(|_| was_asked && !self.ready && !self.is_history_open)?;
         if self.unreachable.is_some() {
             // A node that has stopped itself may have the only good data, and may not have told the cluster.
             let last_resort = match (&self.stop_reason, is_stale) {
@@ -319,6 +322,7 @@ impl From<NodeStatusReply> for NodeView {
             unreachable: non_empty(unreachable),
             stop_reason: non_empty(sanitize(&reply.stop_reason)),
             os_logs: None,
+            is_history_open: reply.history.is_some(),
             version: non_empty(version),
             release: reply.boot.as_ref().map(|boot| sanitize(&boot.release)),
             disk_commit_us: reply.disk_commit_us,
@@ -398,6 +402,7 @@ impl StatusView {
             unreachable,
             stop_reason: None,
             os_logs: None,
+            is_history_open: false,
             version,
             units: Vec::new(),
             controllers: Vec::new(),

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 use super::marker::WentBack;
 use super::step::{Changes, Facts, Position, Step, is_replaced_by, next_step};
 use super::survey::{self, Survey};
-use super::set_aside;
+use super::{set_aside, stamp};
 use crate::machine::state_dir::StateDir;
 use crate::process::tick::next_tick;
 use crate::raft::{RaftGroup, RaftPart};
@@ -74,7 +74,15 @@ impl HistoryGuard {
     }
 
     /// Returns once this node has given up its data, and `musterd` must restart.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
+        let stamps = stamp::run(self.group.clone(), self.own.paths.state_dir.clone());
+        tokio::select! {
+            () = Box::pin(self.compare_when_needed()) => {}
+            () = Box::pin(stamps) => {}
+        }
+    }
+
+    async fn compare_when_needed(mut self) {
         let (mut findings, mut repeats) = (Findings::default(), 0);
         loop {
             let before = findings.last.clone();
@@ -144,6 +152,10 @@ impl HistoryGuard {
     }
 
     async fn compare(&mut self, findings: &mut Findings) -> Result<()> {
+        let state_dir = self.own.paths.state_dir.clone();
+        let is_held = self.group.standing().borrow().holds_etcd;
+        let has_old_stamp =
+            is_held && spawn_blocking(move || stamp::has_etcd_gone_back(&state_dir)).await??;
         let lost_entries = self.lost_entries();
         let survey = survey::run(&self.own, &self.group).await?;
         let lost_entries = lost_entries.or_else(|| self.lost_entries());
@@ -167,7 +179,8 @@ impl HistoryGuard {
             is_out: self.group.standing().borrow().raft != RaftPart::Full,
             promoted: self.promoted,
             given_up: gives_up.then_some(self.stored_roles),
-            etcd_lost_entries: lost_entries.is_some() && lost_entries != findings.handled_exit,
+            etcd_lost_entries: has_old_stamp
+                || (lost_entries.is_some() && lost_entries != findings.handled_exit),
             lost,
             heard,
         };
@@ -288,6 +301,7 @@ impl HistoryGuard {
                         let kept = set_aside::etcd(&StateDir::etcd_in(&state_dir), &time)?;
                         info!(copy = %kept.display(), "etcd's former data are set aside");
                     }
+                    stamp::raise(&state_dir)?;
                     WentBack::remove(&state_dir)
                 };
                 spawn_blocking(release).await??;

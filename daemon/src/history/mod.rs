@@ -6,6 +6,7 @@ pub(crate) mod marker;
 pub(crate) mod progress;
 pub(crate) mod report;
 mod set_aside;
+mod stamp;
 mod step;
 mod survey;
 pub(crate) mod witness;

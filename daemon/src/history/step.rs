@@ -17,6 +17,7 @@ use super::witness::Memory;
 /// Where a control-plane node stands.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub(super) struct Position {
     pub(super) log: LogEnd,
     pub(super) roles: RolesVersion,
@@ -88,7 +89,7 @@ pub(super) struct Facts<'a> {
     pub(super) promoted: RolesVersion,
     /// The roles that its membership file has from a history that it has given up.
     pub(super) given_up: Option<RolesVersion>,
-    /// etcd's leader knows that this node has lost entries.
+    /// Its etcd has gone back, by its stamp or by what etcd's leader knows.
     pub(super) etcd_lost_entries: bool,
     /// The highest timeline of a history that clients may have seen, and that this one lacks.
     pub(super) lost: Option<Timeline>,

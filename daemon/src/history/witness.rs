@@ -12,6 +12,7 @@ use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{ClusterState, Era, RolesVersion};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::{LogIndex, NodeId, PublicKey, Role};
+use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -88,10 +89,9 @@ pub(super) fn workers(trust: &ClusterTrust) -> impl Iterator<Item = NodeId> {
 /// On a worker: keeps its record current until `stop`.
 pub(crate) async fn run(me: NodeId, own: Arc<LocalNode>, stop: CancellationToken) {
     let witness = async {
-        for turn in usize::from(me.as_bytes()[0]).. {
+        loop {
             let trust = Arc::clone(&own.trust.borrow());
-            let peers: Vec<_> = trust.control_plane().map(|(node, _)| *node).collect();
-            let peer = turn.checked_rem(peers.len()).map(|at| peers[at]);
+            let peer = trust.control_plane().map(|(node, _)| *node).choose(&mut rand::rng());
             // An older control plane would take the call for an attack.
             if let Some(peer) = peer.filter(|_| own.status.is_worker_at(ONE_HISTORY)) {
                 exchange(&own, peer).await;

@@ -126,11 +126,8 @@ fn unexpected_exit((name, panicked): (&'static str, bool)) -> FatalError {
 pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, FatalError> {
     let (stop, mut tasks) = (CancellationToken::new(), CriticalTasks::default());
     let (fatal_sender, fatal) = mpsc::channel(4);
-    let PreparedNode { config, identity, state, addresses, membership, .. } = &prepared;
-    info!(name = %config.name, id = %identity.node_id(), role = %config.role, "starting");
-    let is_given = membership.is_some() && config.declared_role != Some(config.role);
-    let because = if is_given { "the cluster has given it" } else { &prepared.role_origin };
-    info!(role = %config.role, because, "role of this node");
+    let PreparedNode { identity, state, addresses, membership, .. } = &prepared;
+    log_start(&prepared);
 
     let (trust_store, trust_task) =
         trust_store::create(Arc::clone(identity), state.membership(), membership.clone());
@@ -199,6 +196,14 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
         participant,
         _lock: lock,
     })
+}
+
+fn log_start(prepared: &PreparedNode) {
+    let PreparedNode { config, identity, membership, .. } = prepared;
+    info!(name = %config.name, id = %identity.node_id(), role = %config.role, "starting");
+    let is_given = membership.is_some() && config.declared_role != Some(config.role);
+    let because = if is_given { "the cluster has given it" } else { &prepared.role_origin };
+    info!(role = %config.role, because, "role of this node");
 }
 
 /// `log` is that of `musterd`.

@@ -91,7 +91,8 @@ impl LocalNode {
         let node = self.status.get(NodeStatus::clone);
         let raft = node.group.as_ref().map(RaftReadiness::of);
         let has_certificate = self.trust.borrow().credentials.is_some();
-        ReadinessInputs { role: self.role, node, has_certificate, raft }
+        let is_history_open = self.history.lock().status.is_some();
+        ReadinessInputs { role: self.role, node, has_certificate, raft, is_history_open }
     }
 
     /// Adds the log of a unit.

@@ -47,12 +47,14 @@ pub struct ReadinessInputs {
     pub has_certificate: bool,
     /// `None` on a worker, and before Raft has started.
     pub raft: Option<RaftReadiness>,
+    /// True if a disk has gone back, on this node or on another one, and that is not settled.
+    pub is_history_open: bool,
 }
 
 /// Returns the one thing that this node waits for; `None` if it is ready. Reads well after "waits
 /// for …". Names the first missing thing, not what follows from it.
 pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
-    let ReadinessInputs { role, node, has_certificate, raft } = inputs;
+    let ReadinessInputs { role, node, has_certificate, raft, is_history_open } = inputs;
     if node.stage == NodeLifecycleStage::Removed {
         return Some(
             "nothing: it was removed from the cluster; to let this machine join as a new node, \
@@ -81,6 +83,9 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
         Role::ControlPlane => raft.as_ref().is_some_and(|raft| raft.has_live_leader),
         Role::Worker => node.connected,
     };
+    if *is_history_open && !connected {
+        return Some("one history after a restored disk; see `musterctl health`".to_owned());
+    }
     if let Some(problem) = node.clock_problem.as_ref().filter(|_| !connected) {
         return Some(problem.clone());
     }

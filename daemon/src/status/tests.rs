@@ -25,6 +25,7 @@ fn member() -> StatusWriter {
 fn inputs(role: Role, status: &StatusWriter) -> ReadinessInputs {
     let raft = RaftReadiness { stuck_for: None, has_live_leader: true, founded: true, votes: true };
     ReadinessInputs {
+        is_history_open: false,
         role,
         node: status.reader().get(NodeStatus::clone),
         has_certificate: true,

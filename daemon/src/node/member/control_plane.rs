@@ -1,5 +1,6 @@
 //! Tasks of a control-plane member: Raft and its controllers, etcd, the operator API.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,30 +47,22 @@ use crate::status::LocalNode;
 use crate::status::StatusWriter;
 use muster_state::feature_level::SUPPORTED;
 use muster_storage::{OpenError, StoreError};
-use muster_types::ClusterId;
+use muster_types::{ClusterId, NodeId};
 use muster_types::error::chain;
 
 /// Time limit for a promoted node to get the log. Without a majority it must still serve operators, for a recovery.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl MemberRuntime {
-    /// Starts a control-plane member's tasks.
-    pub(super) async fn control_plane(
-        self,
+    /// Starts Raft. A node that has been a member before votes only once it has compared its history.
+    async fn start_raft(
+        &self,
         member_tasks: &mut MemberTasks,
-        joined_as: JoinedAs,
-        (cluster, marker): (ClusterId, Option<WentBack>),
-        gossip: &Gossip,
-    ) -> Result<(), FatalError> {
-        let stored_roles = self.prepared.membership.as_ref().map(|own| own.roles_version);
-        let promoted = self.prepared.membership.and_then(|own| own.role_since).unwrap_or_default();
-        let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
-        let MemberTasks { tasks, stop, .. } = member_tasks;
-        // A founder that has given up its log must not begin another one.
-        let (founding, founders) = match joined_as {
-            JoinedAs::Founder(it) if marker.is_none() => (Some(it.founding), Some(it.voters)),
-            JoinedAs::Founder(_) | JoinedAs::Joiner => (None, None),
-        };
+        cluster: ClusterId,
+        founders: Option<BTreeSet<NodeId>>,
+        marker: Option<WentBack>,
+    ) -> Result<RaftGroup, FatalError> {
+        let PreparedNode { identity, state, membership, .. } = &self.prepared;
         let start = raft::RaftStartOptions {
             dir: state.raft(),
             me: identity.node_id(),
@@ -80,19 +73,43 @@ impl MemberRuntime {
         let running =
             raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
         let group = running.group.clone();
-        let (own, has_restarted) = (Arc::clone(&self.node), stored_roles.is_some());
-        let stored_roles = stored_roles.unwrap_or_default();
-        let guard = HistoryGuard { own, group: group.clone(), marker, stored_roles, promoted };
-        self.node.history.lock().identity = Some(Arc::clone(&identity));
-        if has_restarted {
+        let promoted = membership.as_ref().and_then(|own| own.role_since).unwrap_or_default();
+        let guard = HistoryGuard {
+            own: Arc::clone(&self.node),
+            group: group.clone(),
+            marker,
+            stored_roles: membership.as_ref().map_or_default(|own| own.roles_version),
+            promoted,
+        };
+        self.node.history.lock().identity = Some(Arc::clone(identity));
+        if membership.is_some() {
             guard.hold();
         }
+        let MemberTasks { tasks, stop, .. } = member_tasks;
         tasks.spawn("history", guard_history(guard, Arc::clone(&self.participant), stop.clone()));
         tasks.spawn("raft-watch", running.run(stop.clone()));
         self.participant.executor.set_first_index(group.state().index());
         self.status.set_group(Some(group.clone()));
-        compare_with_others(member_tasks, &group, &state);
+        compare_with_others(member_tasks, &group, state);
         member_tasks.stop.run_until_cancelled(replay(&group, promoted)).await;
+        Ok(group)
+    }
+
+    /// Starts a control-plane member's tasks.
+    pub(super) async fn control_plane(
+        self,
+        member_tasks: &mut MemberTasks,
+        joined_as: JoinedAs,
+        (cluster, marker): (ClusterId, Option<WentBack>),
+        gossip: &Gossip,
+    ) -> Result<(), FatalError> {
+        // A founder that has given up its log must not begin another one.
+        let (founding, founders) = match joined_as {
+            JoinedAs::Founder(it) if marker.is_none() => (Some(it.founding), Some(it.voters)),
+            JoinedAs::Founder(_) | JoinedAs::Joiner => (None, None),
+        };
+        let group = Box::pin(self.start_raft(member_tasks, cluster, founders, marker)).await?;
+        let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
         let MemberTasks { tasks, stop, config: agreed, .. } = member_tasks;
         tasks.spawn("config", source::run(group.clone(), agreed.clone(), stop.clone()));
         if let Some(founding) = founding {

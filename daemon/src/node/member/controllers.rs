@@ -10,6 +10,7 @@ use crate::audit::leader_events::LeaderEventController;
 use crate::config::trial::TrialController;
 use crate::controller::{Controller, Runtime};
 use crate::etcd::membership::EtcdMembershipController;
+use crate::history::progress::ProgressController;
 use crate::operations::Operations;
 use crate::releases::first_keys::FirstKeysController;
 use crate::self_management::gitops::GitOpsController;
@@ -29,6 +30,7 @@ pub(super) fn start(
     let mut leader = LeaderTasks { runtime: &runtime, tasks, operations };
     leader.add(|operations| TrialController(operations.group.clone()));
     leader.add(|operations| FirstKeysController(operations.group.clone()));
+    leader.add(|operations| ProgressController::new(operations.group.clone()));
     leader.add(move |operations| {
         LeaderEventController::new(operations.group.clone(), liveness.clone())
     });

@@ -1,11 +1,14 @@
 //! Tasks of a worker: the cluster view, its reports, the relay for operators.
 
+use std::sync::Arc;
+
 use muster_gossip::Gossip;
 
 use super::{MemberRuntime, MemberTasks};
 use crate::api::relay;
 use crate::audit::file::{self as audit_file, AuditSource};
 use crate::config::source::WorkerConfigSource;
+use crate::history::witness;
 use crate::membership::cluster_view::ClusterViewWatcher;
 use crate::membership::report;
 
@@ -30,6 +33,7 @@ impl MemberRuntime {
                 audit_file::run(path, source, self.status.clone(), stop.clone()),
             );
         }
+        tasks.spawn("witness", witness::run(me, Arc::clone(&self.node), stop.clone()));
         let watcher = ClusterViewWatcher {
             me,
             endpoint: self.endpoint.clone(),
