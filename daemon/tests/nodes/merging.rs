@@ -57,26 +57,25 @@ async fn referral(lab: &Lab, at: usize) -> Test<Option<Referral>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_claimed_cluster_can_be_pinned_and_no_greeting_moves_it() -> Test {
     let lab = lab().await?;
-    let mut client = proved(&lab, &lab.token).await?;
+    let session = proved(&lab, &lab.token).await?;
     let successor = || lab.nodes[0].status.reader().get(|node| node.successor.clone());
     let looks = AnchorRequest { only_looks: true, ..AnchorRequest::default() };
-    assert!(client.client().anchor(looks).await?.into_inner().machine_authorities.is_empty());
+    assert!(session.client().anchor(looks).await?.into_inner().peers.is_empty());
 
     let mut of_other_file = greeting(&lab);
     let fields = &mut of_other_file.candidate.as_mut().unwrap().birth_fields;
     fields.insert("cluster.clusterName".to_owned(), "another".to_owned());
-    client.client().greet(of_other_file).await?;
+    session.client().greet(of_other_file).await?;
     assert_eq!(successor(), None);
-    client.client().greet(greeting(&lab)).await?;
+    session.client().greet(greeting(&lab)).await?;
     let before = successor();
     assert!(before.is_some());
 
     // As a `musterctl` of 0.2.0 asks.
-    client = proved(&lab, &lab.token).await?;
-    let anchor = client.client().anchor(AnchorRequest::default()).await?.into_inner();
-    assert!(!anchor.machine_authorities.is_empty());
+    let anchor = session.client().anchor(AnchorRequest::default()).await?.into_inner();
+    assert!(!anchor.peers.is_empty());
     assert_eq!(lab.group(0).state().standing(), Standing::Claimed);
-    client.client().greet(greeting(&lab)).await?;
+    session.client().greet(greeting(&lab)).await?;
     assert_eq!(successor(), before);
     Ok(())
 }

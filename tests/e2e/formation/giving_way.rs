@@ -19,8 +19,8 @@ const LEFT: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 const RIGHT: [&str; 3] = ["cp-4", "cp-5", "cp-6"];
 
 /// Machines with `machine.type: auto`, as `musterctl init` writes it. No operator admits anything.
-fn machines(lab: &Lab, plan: ClusterPlan) -> Result<LabCluster> {
-    let mut cluster = LabCluster::plan(lab, &ClusterPlan { takes_any_role: true, ..plan })?;
+fn machines(lab: &Lab, plan: &ClusterPlan) -> Result<LabCluster> {
+    let mut cluster = LabCluster::plan(lab, &ClusterPlan { takes_any_role: true, ..*plan })?;
     cluster.admits = false;
     Ok(cluster)
 }
@@ -83,7 +83,7 @@ fn start_installed(cluster: &mut LabCluster, name: &str) -> Result<PathBuf> {
 #[test]
 fn six_machines_that_start_on_a_partitioned_network_end_as_one_cluster() {
     scenario("six-become-one", |lab| {
-        let mut cluster = machines(lab, ClusterPlan::of(6).expect(3))?;
+        let mut cluster = machines(lab, &ClusterPlan::of(6).expect(3))?;
         cluster.split(lab, &[&LEFT, &RIGHT])?;
         cluster.start_all()?;
         let mut halves =
@@ -159,7 +159,7 @@ fn a_claimed_cluster_stays_although_its_id_is_the_highest() {
 #[test]
 fn a_first_contact_with_two_clusters_claims_one_and_a_name_of_both_stays_with_it() {
     scenario("first-contact", |lab| {
-        let mut cluster = machines(lab, ClusterPlan::of(2).expect(1).workers(2))?;
+        let mut cluster = machines(lab, &ClusterPlan::of(2).expect(1).workers(2))?;
         let halves = [["cp-1", "worker-1"], ["cp-2", "worker-2"]];
         cluster.split(lab, &[&halves[0], &halves[1]])?;
         for [founder, worker] in halves {
@@ -184,7 +184,7 @@ fn a_first_contact_with_two_clusters_claims_one_and_a_name_of_both_stays_with_it
 #[test]
 fn workers_without_a_token_and_machines_that_were_off_follow() {
     scenario("all-follow", |lab| {
-        let mut cluster = machines(lab, ClusterPlan::of(6).expect(3).workers(2))?;
+        let mut cluster = machines(lab, &ClusterPlan::of(6).expect(3).workers(2))?;
         let workers = ["worker-1", "worker-2"];
         cluster.split(lab, &[&LEFT, &[&RIGHT[..], &workers].concat()])?;
         [LEFT, RIGHT].concat().iter().try_for_each(|name| cluster.start(name))?;
@@ -215,7 +215,7 @@ fn workers_without_a_token_and_machines_that_were_off_follow() {
 #[test]
 fn power_cuts_while_the_state_is_set_aside_lose_nothing() {
     scenario("set-aside-cuts", |lab| {
-        let mut cluster = machines(lab, ClusterPlan::of(2).expect(1))?;
+        let mut cluster = machines(lab, &ClusterPlan::of(2).expect(1))?;
         let disk = state_disks::mount(&mut cluster)?.pop().context("no disk")?;
         cluster.split(lab, &[&["cp-1"], &["cp-2"]])?;
         cluster.start_all()?;
@@ -264,7 +264,7 @@ fn power_cuts_while_the_state_is_set_aside_lose_nothing() {
 #[test]
 fn a_cluster_from_a_snapshot_and_one_with_data_never_give_way() {
     scenario("data-stays", |lab| {
-        let mut cluster = machines(lab, ClusterPlan::of(3).expect(1))?;
+        let mut cluster = machines(lab, &ClusterPlan::of(3).expect(1))?;
         cluster.split(lab, &[&["cp-1"], &["cp-2"], &["cp-3"]])?;
         cluster.start("cp-1")?;
         cluster.start("cp-3")?;
@@ -303,7 +303,7 @@ fn a_cluster_from_a_snapshot_and_one_with_data_never_give_way() {
 #[test]
 fn a_first_call_without_a_quorum_is_answered_and_claims_the_cluster_later() {
     scenario("claim-later", |lab| {
-        let mut cluster = machines(lab, ClusterPlan::of(3))?;
+        let mut cluster = machines(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         let id = cluster.until_founded(&LEFT)?;
         let authority = eventually("the authority", || {

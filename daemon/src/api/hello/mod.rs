@@ -19,8 +19,8 @@ use std::sync::Arc;
 use muster_messages::hello::refusal::Reason;
 use muster_messages::hello::{
     AnchorReply, AnchorRequest, BirthMessage, Candidate, ClockSample, GreetReply, GreetRequest,
-    JoinReply, JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, TwinQuery, TwinReport, candidate,
-    join_reply, renew_reply,
+    JoinReply, JoinRequest, NodeRole, ProveReply, Redirect, Refusal, RenewReply, TwinQuery,
+    TwinReport, candidate, join_reply, renew_reply,
 };
 use muster_pki::proof::ProofTranscript;
 use muster_pki::token::{Token, TokenId, TokenVerifier};

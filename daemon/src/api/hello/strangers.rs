@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use muster_formation::{CandidateCommitment, FormationCandidate};
 use muster_messages::hello::{self, ClusterStanding, GreetReply, GreetRequest};
+use muster_pki::identity::node_id;
 use muster_pki::token::{TokenId, TokenVerifier};
 use muster_transport::endpoint::Endpoint;
 use muster_transport::hello::ProveError;
@@ -73,7 +74,12 @@ impl HelloService {
         else {
             return;
         };
-        if standing == Some(ClusterStanding::GaveWay) {
+        // A node that was off does not know yet that its cluster has given way.
+        let is_late = standing == Some(ClusterStanding::Unclaimed)
+            && self.status().group().is_some_and(|group| {
+                group.state().notice_for(&node_id(&key)).is_some_and(|it| it.cluster == cluster)
+            });
+        if is_late || standing == Some(ClusterStanding::GaveWay) {
             self.status.forget_cluster(cluster);
         } else if own.is_some_and(|own| own != cluster)
             && self.status.meet_cluster(Some((cluster, name.clone())), address)

@@ -163,13 +163,8 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     let mut membership = load_membership(&state_dir)?;
     // A new machine starts: formation reports its clock to the others, and founds and joins nothing.
     // A member of Muster OS starts too, and asks the control plane for the time.
-    let needs_time = membership.is_some() && !muster_os::paths::is_muster_os() || args.check;
-    if needs_time && !clock::now_millis().is_plausible() {
-        return Err(StartupBlocker::Awaited(
-            "the right time: this machine's clock shows a date before this version was built, so no \
-             certificate would be valid; set it with `date` or NTP"
-                .to_owned(),
-        ));
+    if membership.is_some() && !muster_os::paths::is_muster_os() || args.check {
+        check_clock()?;
     }
     let known = identity::load(&state_dir, membership.is_some())?;
     let registered = known.as_ref().zip(membership.as_ref());
@@ -253,6 +248,17 @@ fn node_token(
         None if file.is_scrubbed() => Err(file.cannot_join()),
         None => Err(file.invalid(problems)),
     }
+}
+
+fn check_clock() -> Result<(), StartupBlocker> {
+    if clock::now_millis().is_plausible() {
+        return Ok(());
+    }
+    Err(StartupBlocker::Awaited(
+        "the right time: this machine's clock shows a date before this version was built, so no \
+         certificate would be valid; set it with `date` or NTP"
+            .to_owned(),
+    ))
 }
 
 fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
