@@ -102,7 +102,8 @@ fn the_node_that_was_not_restored_continues_whether_it_ran_or_was_off() {
 #[test]
 fn in_a_cluster_of_two_the_other_node_continues() {
     scenario("restored-one-of-two", |lab| {
-        let mut observed = ObservedCluster::start(lab, &ClusterPlan::of(2))?;
+        let mut observed = ObservedCluster::start(lab, &ClusterPlan::of(2).expect(1))?;
+        observed.until_agreed(&["cp-1", "cp-2"], &[])?;
         observed.put("cp-1", "before")?;
         let image = observed.cluster.take_image("cp-1")?;
         observed.write_both("cp-1", "after")?;

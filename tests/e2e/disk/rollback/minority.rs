@@ -76,22 +76,24 @@ fn so_is_a_leader_a_stopped_node_and_a_node_of_which_only_etcd_went_back() {
         let mut observed = ObservedCluster::start(lab, &ClusterPlan::of(3))?;
         observed.put("cp-1", "first")?;
         let leader = leader_of_both(&observed)?;
-        let others: Vec<_> = THREE.into_iter().filter(|name| *name != leader).collect();
+        let other = THREE.into_iter().find(|name| *name != leader).context("no follower")?;
 
         let image = observed.cluster.take_image(&leader)?;
         observed.write_both(&leader, "leader")?;
         outlast_unnoticed_span();
         is_replaced(&mut observed, (&image, "state"), &["first", "leader"])?;
 
-        observed.cluster.stop(others[0])?;
-        let image = observed.cluster.take_image(others[0])?;
-        observed.cluster.start(others[0])?;
-        observed.put(others[0], "stopped")?;
+        observed.cluster.stop(other)?;
+        let image = observed.cluster.take_image(other)?;
+        observed.cluster.start(other)?;
+        observed.put(other, "stopped")?;
         outlast_unnoticed_span();
         is_replaced(&mut observed, (&image, "state"), &["first", "leader", "stopped"])?;
 
-        let image = observed.cluster.take_image(others[1])?;
-        observed.put(others[1], "etcd")?;
+        // After an election no member of etcd knows what the former leader had.
+        let leader = leader_of_both(&observed)?;
+        let image = observed.cluster.take_image(&leader)?;
+        observed.put(&leader, "etcd")?;
         outlast_unnoticed_span();
         is_replaced(&mut observed, (&image, "state/etcd"), &["first", "leader", "stopped", "etcd"])
     });
