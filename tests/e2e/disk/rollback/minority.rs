@@ -131,6 +131,7 @@ fn a_worker_and_a_voter_return_from_before_a_rotation_of_the_cas() {
         worker_returns(&mut observed, &worker)?;
 
         observed.rotate()?;
+        observed.follow_rotation()?;
         worker_returns(&mut observed, &worker)?;
         is_replaced(&mut observed, (&voter, "state"), &["before", "after"])
     });

@@ -47,12 +47,16 @@ impl ObservedCluster {
     }
 
     /// Replaces the CAs of the machines and of etcd.
-    pub(super) fn rotate(&mut self) -> Result<()> {
+    pub(super) fn rotate(&self) -> Result<()> {
         eventually("the start of the rotation", || {
             self.cluster.run("pki rotate machine etcd --settle 1s")?.success()
         })?;
         self.cluster.run("rollout status --watch")?.success()?;
-        self.cluster.until_healthy()?;
+        self.cluster.until_healthy()
+    }
+
+    /// Gets a certificate of etcd's new CA.
+    pub(super) fn follow_rotation(&mut self) -> Result<()> {
         std::fs::remove_dir_all(self.cluster.etcd_credentials()?)?;
         self.add_access()
     }

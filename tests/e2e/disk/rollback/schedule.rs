@@ -35,6 +35,8 @@ pub(super) struct RestoreSchedule {
     /// The client of etcd goes on writing while the machines start.
     pub(super) writes_during_starts: bool,
     pub(super) choice: ForkChoice,
+    /// An image that follows a change is taken in the middle of it, after the change's pause.
+    pub(super) overlaps: bool,
 }
 
 impl RestoreSchedule {
@@ -68,7 +70,7 @@ impl RestoreSchedule {
         let writes_during_starts = rng.chance(1, 2);
         let choice =
             if rng.chance(1, 2) { ForkChoice::NewestDisk } else { ForkChoice::FirstToServe };
-        Self { events, starts, writes_during_starts, choice }
+        Self { events, starts, writes_during_starts, choice, overlaps: rng.chance(1, 2) }
     }
 }
 

@@ -53,8 +53,16 @@ fn run_seed(seed: u64) {
     report(format_args!("seed {seed}: {schedule:?}"));
     scenario(&format!("restore-seed-{seed}"), |lab| {
         let mut run = RestoreRun::start(lab)?;
-        for (event, pause) in &schedule.events {
-            run.while_writing(|run| run.carry_out(*event).map(|()| sleep(*pause)))?;
+        let mut events = schedule.events.iter().copied().peekable();
+        while let Some((event, pause)) = events.next() {
+            let overlaps = schedule.overlaps && !matches!(event, LifeEvent::Image(_));
+            run.while_writing(|run| match events.peek().copied() {
+                Some((LifeEvent::Image(node), next_pause)) if overlaps => {
+                    events.next();
+                    run.interleave(event, pause, node).map(|()| sleep(next_pause))
+                }
+                _ => run.carry_out(event).map(|()| sleep(pause)),
+            })?;
         }
         let disks = run.restore(&schedule)?;
         let outcome = run.settle(&disks, schedule.choice)?;
@@ -100,8 +108,8 @@ impl RemainingDisks {
 struct RestoreRun {
     observed: ObservedCluster,
     voters: BTreeSet<&'static str>,
-    /// Each with the voters of its moment.
-    images: Vec<(DiskImage, BTreeSet<&'static str>)>,
+    /// Each with whether its machine certainly was a voter at that moment.
+    images: Vec<(DiskImage, bool)>,
     writes: Vec<AcknowledgedWrite>,
     /// The CAs that `musterctl` trusted first. From these it follows to those of any later moment.
     first_pinned: Vec<u8>,
@@ -155,32 +163,56 @@ impl RestoreRun {
     }
 
     fn carry_out(&mut self, event: LifeEvent) -> Result<()> {
-        match event {
-            LifeEvent::Image(node) => {
-                self.images.push((self.observed.cluster.take_image(node)?, self.voters.clone()));
-            }
-            LifeEvent::Token => {
-                self.observed.create_token("cp-1", "token")?;
-                let name = "token".to_owned();
-                self.writes.push(AcknowledgedWrite { name, through: "cp-1", at: Instant::now() });
-            }
-            LifeEvent::Promote(node) => {
-                self.change_role("promote", node)?;
-                self.voters.insert(node);
-            }
-            LifeEvent::Demote(node) => {
-                self.change_role("demote", node)?;
-                self.voters.remove(node);
-            }
-            LifeEvent::Rotate => self.observed.rotate()?,
+        if let LifeEvent::Image(node) = event {
+            self.images.push((self.observed.cluster.take_image(node)?, self.voters.contains(node)));
+            return Ok(());
         }
+        self.command(event)?;
+        self.record(event)
+    }
+
+    /// Takes an image at some time after the start of a change.
+    fn interleave(&mut self, change: LifeEvent, delay: Duration, node: &str) -> Result<()> {
+        // A rotation restarts each node three times.
+        let delay = if change == LifeEvent::Rotate { delay * 6 } else { delay / 2 };
+        let image = std::thread::scope(|scope| {
+            let command = scope.spawn(|| self.command(change));
+            sleep(delay);
+            let image = self.observed.cluster.take_image(node);
+            command.join().map_err(|_| anyhow!("a command panicked"))?.and(image)
+        })?;
+        let was_voter = self.voters.contains(node);
+        self.record(change)?;
+        self.images.push((image, was_voter && self.voters.contains(node)));
         Ok(())
     }
 
-    fn change_role(&self, verb: &str, node: &str) -> Result<()> {
+    /// Runs the operator's command for a change, and waits for its end.
+    fn command(&self, change: LifeEvent) -> Result<()> {
         let cluster = &self.observed.cluster;
-        eventually(verb, || cluster.run(&format!("node {verb} {node}"))?.success())?;
+        let line = match change {
+            LifeEvent::Image(_) => bail!("an image is no change"),
+            LifeEvent::Token => return self.observed.create_token("cp-1", "token"),
+            LifeEvent::Rotate => return self.observed.rotate(),
+            LifeEvent::Promote(node) => format!("node promote {node}"),
+            LifeEvent::Demote(node) => format!("node demote {node}"),
+        };
+        eventually(&line, || cluster.run(&line)?.success())?;
         cluster.until_healthy()
+    }
+
+    fn record(&mut self, change: LifeEvent) -> Result<()> {
+        match change {
+            LifeEvent::Image(_) => {}
+            LifeEvent::Token => {
+                let name = "token".to_owned();
+                self.writes.push(AcknowledgedWrite { name, through: "cp-1", at: Instant::now() });
+            }
+            LifeEvent::Promote(node) => self.voters.extend([node]),
+            LifeEvent::Demote(node) => self.voters.retain(|voter| *voter != node),
+            LifeEvent::Rotate => self.observed.follow_rotation()?,
+        }
+        Ok(())
     }
 
     /// Puts the images back, and starts the machines.
@@ -189,10 +221,10 @@ impl RestoreRun {
         schedule.starts.iter().try_for_each(|(name, _)| cluster.power_off(name))?;
         let mut moments: BTreeMap<_, _> =
             self.voters.iter().map(|name| ((*name).to_owned(), restored_at)).collect();
-        for (image, voters) in &self.images {
+        for (image, was_voter) in &self.images {
             cluster.restore_image(image)?;
             moments.remove(&image.node);
-            if voters.contains(image.node.as_str()) {
+            if *was_voter {
                 moments.insert(image.node.clone(), image.taken);
             }
         }
