@@ -16,6 +16,7 @@ use tracing::debug;
 use super::args::Args;
 use super::prepare;
 use crate::audit::stop_notice;
+use crate::machine::home::{Hardware, HomeMachine};
 use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
 
@@ -35,6 +36,8 @@ pub fn send(args: &Args, fatal: &FatalError) {
 fn try_send(state_dir: &Path, reason: &str) -> Result<()> {
     // The node has not stopped if another process runs it.
     StateDir::check_not_in_use(state_dir)?;
+    let is_copy = HomeMachine::load(state_dir).is_some_and(|home| home.holds(&Hardware::read()));
+    anyhow::ensure!(!is_copy, "a clone does not speak for its original");
     let membership = prepare::load_membership(state_dir)?.context("it is no member")?;
     let key = muster_pki::Zeroizing::new(std::fs::read(StateDir::identity_in(state_dir))?);
     let identity = Arc::new(IdentityKey::from_pkcs8(&key)?);

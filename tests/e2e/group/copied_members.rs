@@ -67,7 +67,7 @@ fn until_named(cluster: &LabCluster, machine: &str, command: &str) -> Result<()>
     eventually("the report of a held machine", || {
         let health = cluster.run("health")?;
         ensure!(health.code != Some(0), "{health:?}");
-        for shown in [health.out, cluster.run("status")?.out] {
+        for shown in [health.out, cluster.run("status")?.err] {
             let words = shown.split_whitespace().collect::<Vec<_>>().join(" ");
             let is_named = words.contains(&format!("{ip} --code")) && words.contains(command);
             ensure!(is_named, "{shown}");
