@@ -91,7 +91,7 @@ tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, o
   "$(e2e group released::)" \
   "$(e2e operating lists::)" \
   "$(e2e disk old_states::)"
-tests formation shared 'lab' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"
+tests formation shared 'lab last_release' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"
 tests group shared 'lab newer_etcd versions' 'partitions, clocks, rollouts, mixed versions' "$(e2e group)"
 tests etcd shared 'lab newer_etcd s3 age last_release' 'members, snapshots, restore, quorum loss' "$(e2e etcd) - $(e2e etcd large_member::)"
 tests disk shared 'lab' 'full, hung, damaged and restored disks; power cuts' "$(e2e disk) - $(e2e disk rollback::memory::)"

@@ -260,7 +260,9 @@ impl MembershipCheck {
                         .set_directory(directory, muster_state::RolesVersion::default())
                         .await;
                 }
-                MembershipAnswer::Forgotten(_) | MembershipAnswer::Moved(_) | MembershipAnswer::Unknown => {}
+                MembershipAnswer::Forgotten(_)
+                | MembershipAnswer::Moved(_)
+                | MembershipAnswer::Unknown => {}
             }
             steps.pause(pause).await;
         }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use muster_messages::hello as wire;
 use muster_pki::identity::{self, IdentityKey};
 use muster_pki::token::{TokenId, TokenVerifier};
-use muster_state::merging::GiveWayNotice;
+use muster_state::command::GiveWayNotice;
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::address::{address_strings, parse_addresses};
 use muster_types::limits::MAX_HINTS;
@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 
 /// Keeps the signature from meaning anything else.
 const LABEL: &[u8] = b"muster give way 1: ";
+
+/// Number of node ids in one greeting, which is limited to 64 KiB.
+pub(crate) const MAX_FORMER_MEMBERS: usize = 1024;
 
 /// A referral that this node has checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

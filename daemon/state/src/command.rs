@@ -5,6 +5,7 @@
 //! older member understands.
 
 mod gitops;
+mod merging;
 mod request_id;
 mod restore;
 mod roles;
@@ -24,6 +25,7 @@ pub use self::gitops::{
     EtcdHistory, ObjectChange, ObjectPhase, ObjectRelease, ObjectRequest, ObjectRollout,
     RecordObjectChange,
 };
+pub use self::merging::{AbsorbCluster, FormerMembers, GiveWay, GiveWayNotice};
 pub use self::request_id::RequestId;
 pub use self::restore::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
 pub use self::roles::{ChangeRoles, Promotion, RecordNodeFile, SetStandby};
@@ -137,9 +139,9 @@ pub enum Command {
     /// Records the progress of a change from the object in Kubernetes.
     RecordObjectChange(Box<RecordObjectChange>),
     /// Ends an unclaimed cluster, whose machines then join another one. A repetition is harmless.
-    GiveWay(Box<crate::merging::GiveWay>),
+    GiveWay(Box<GiveWay>),
     /// Records the members of a cluster that has given way. A repetition is harmless.
-    AbsorbCluster(Box<crate::merging::AbsorbCluster>),
+    AbsorbCluster(Box<AbsorbCluster>),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),

@@ -6,16 +6,14 @@
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use muster_messages::hello::ClusterStanding;
-use muster_types::{ClusterId, LogIndex, NodeId, PublicKey};
+use muster_types::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
-use crate::command::RecordAudit;
+use crate::command::{AbsorbCluster, FormerMembers, GiveWay, GiveWayNotice, RecordAudit};
 use crate::feature_level::MERGING;
 use crate::members::check_addresses;
 use crate::{
@@ -24,9 +22,6 @@ use crate::{
 
 /// Number of clusters whose machines are recorded. Every holder of the founding token can add them.
 const MAX_FORMER_CLUSTERS: usize = 64;
-
-/// Length of an Ed25519 signature.
-const SIGNATURE_LENGTH: usize = 64;
 
 /// Whether a cluster may give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -67,46 +62,6 @@ pub fn must_give_way<Id: Ord>(own: (Id, Standing), other: (Id, Standing)) -> boo
             Standing::Unclaimed => other < own,
             Standing::GaveWay => false,
         }
-}
-
-/// The word of a control-plane node that its cluster has given way. It counts only once it is committed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GiveWayNotice {
-    /// The cluster that has given way.
-    pub cluster: ClusterId,
-    pub signer: PublicKey,
-    pub signature: Vec<u8>,
-}
-
-impl GiveWayNotice {
-    /// Only the members of that cluster know whose signature counts.
-    pub const fn is_well_formed(&self) -> bool {
-        self.signature.len() == SIGNATURE_LENGTH
-    }
-}
-
-/// The end of an unclaimed cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GiveWay {
-    pub notice: GiveWayNotice,
-    /// The cluster that it has met, and addresses of that one's control plane.
-    pub to: ClusterId,
-    pub addresses: Vec<SocketAddr>,
-}
-
-/// Members of a cluster that has given way.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FormerMembers {
-    pub notice: GiveWayNotice,
-    pub nodes: BTreeSet<NodeId>,
-}
-
-/// Records the members of another cluster, so that one which is off now learns later that it has given way.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AbsorbCluster {
-    pub members: FormerMembers,
-    /// The control-plane member that checked the proof of the founding token.
-    pub by: NodeId,
 }
 
 /// The default is a claimed cluster, as all are that were founded below [`MERGING`].
@@ -273,6 +228,5 @@ fn check_notice(notice: &GiveWayNotice) -> Result<(), CommandRefusal> {
     if notice.is_well_formed() {
         return Ok(());
     }
-    let message = format!("a signature has {SIGNATURE_LENGTH} bytes");
-    Err(CommandRefusal::new(RefusalKind::Invalid, message))
+    Err(CommandRefusal::new(RefusalKind::Invalid, "the notice has no signature of Ed25519"))
 }

@@ -12,7 +12,9 @@ use muster_pki::token::Token;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{binary, output_of};
 use muster_tests::wait::always;
-use muster_tests::{ClusterPlan, Lab, LabCluster, eventually, scenario, state_disks};
+use muster_tests::{
+    ClusterPlan, DaemonVersion, Lab, LabCluster, eventually, scenario, state_disks,
+};
 use serde_json::Value;
 
 const LEFT: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
@@ -56,6 +58,13 @@ fn until_without_secrets(cluster: &LabCluster, name: &str) -> Result<()> {
     eventually(&format!("{name} to have no secret"), || {
         let found = files_with_secrets(cluster, &cluster.node(name).host.dir().join("state"))?;
         ensure!(found.is_empty(), "{found:?}");
+        Ok(())
+    })
+}
+
+fn until_token_is_deleted(cluster: &LabCluster, file: &Path) -> Result<()> {
+    eventually("the token to be deleted", || {
+        ensure!(files_with_secrets(cluster, file)?.is_empty());
         Ok(())
     })
 }
@@ -192,10 +201,7 @@ fn workers_without_a_token_and_machines_that_were_off_follow() {
         cluster.until_founded(&RIGHT)?;
         for name in workers {
             let file = start_installed(&mut cluster, name)?;
-            eventually("the token to be deleted", || {
-                ensure!(files_with_secrets(&cluster, &file)?.is_empty());
-                Ok(())
-            })?;
+            until_token_is_deleted(&cluster, &file)?;
         }
         eventually("a read", || cluster.ctl_at("cp-1", &["members"])?.success())?;
         cluster.kill("cp-6")?;
@@ -209,6 +215,24 @@ fn workers_without_a_token_and_machines_that_were_off_follow() {
         ensure!(cluster.until_one_cluster(&["cp-1", "cp-6", "worker-2"])? == staying);
         cluster.until_complete()?;
         workers.iter().try_for_each(|name| until_without_secrets(&cluster, name))
+    });
+}
+
+/// No operator has called either. The older cluster cannot record the members, so they ask their own control plane.
+#[test]
+fn a_cluster_gives_way_to_one_of_the_last_release() {
+    scenario("to-last-release", |lab| {
+        let mut cluster = machines(lab, &ClusterPlan::of(2).expect(1).workers(1))?;
+        cluster.split(lab, &[&["cp-1"], &["cp-2", "worker-1"]])?;
+        cluster.node_mut("cp-1").version = DaemonVersion::Previous;
+        cluster.start("cp-1")?;
+        cluster.start("cp-2")?;
+        let staying = cluster.until_one_cluster(&["cp-1"])?;
+        let file = start_installed(&mut cluster, "worker-1")?;
+        until_token_is_deleted(&cluster, &file)?;
+        lab.heal()?;
+        ensure!(cluster.until_one_cluster(&["cp-1", "cp-2", "worker-1"])? == staying);
+        until_without_secrets(&cluster, "worker-1")
     });
 }
 

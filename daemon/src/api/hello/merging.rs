@@ -4,13 +4,17 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use muster_messages::hello::{self as wire, Candidate, ClusterStanding, Hint, NodeRole};
+use anyhow::Context as _;
+use muster_messages::hello::{
+    self as wire, Candidate, ClusterStanding, GreetRequest, Hint, NodeRole,
+};
 use muster_messages::node::CheckProofRequest;
 use muster_state::Command;
+use muster_state::command::{AbsorbCluster, FormerMembers};
 use muster_state::feature_level::MERGING;
-use muster_state::merging::{AbsorbCluster, FormerMembers, Standing, must_give_way};
+use muster_state::merging::{Standing, must_give_way};
 use muster_transport::endpoint::RpcCaller;
-use muster_transport::hello::AuthenticatedPeer;
+use muster_transport::hello::{AuthenticatedPeer, ProveError};
 use muster_types::address::{is_one_machine, parse_addresses};
 use muster_types::limits::{MAX_ADDRESSES, MAX_HINTS};
 use muster_types::{ClusterId, NodeId};
@@ -19,13 +23,11 @@ use tonic::Status;
 
 use super::{HelloService, HelloStage, recent_state};
 use crate::membership::claim::claim;
-use crate::membership::referral::{Referral, notice_from_wire};
+use crate::membership::referral::{MAX_FORMER_MEMBERS, Referral, notice_from_wire};
 use crate::raft::RaftGroup;
 use crate::raft::grpc_status::unavailable;
+use crate::self_management::giving_way::{Envoy, Handover};
 use crate::status::Successor;
-
-/// Number of node ids in one greeting, which is limited to 64 KiB.
-pub(super) const MAX_FORMER_MEMBERS: usize = 1024;
 
 /// Beginning of the birth fields that come from the command line, and not from the file.
 const OPTION_PREFIX: &str = "--";
@@ -66,7 +68,7 @@ impl HelloService {
     }
 
     /// Returns the cluster of a control-plane node, if that is another one of this node's file.
-    pub(super) fn rival(&self, candidate: &Candidate) -> Option<(ClusterId, Standing)> {
+    fn rival(&self, candidate: &Candidate) -> Option<(ClusterId, Standing)> {
         let cluster = ClusterId::try_from(candidate.cluster_id.as_slice()).ok()?;
         let standing = match ClusterStanding::try_from(candidate.standing).ok()? {
             ClusterStanding::Claimed | ClusterStanding::Unspecified => Standing::Claimed,
@@ -139,7 +141,36 @@ impl HelloService {
     }
 }
 
-pub(super) fn hinted_addresses(peers: &[Hint]) -> impl Iterator<Item = SocketAddr> {
+impl Envoy for HelloService {
+    async fn hand_over_to(
+        &self,
+        address: SocketAddr,
+        parts: &[wire::FormerMembers],
+    ) -> anyhow::Result<Handover> {
+        let (token, verifier) = self.founding_token().context("no founding token")?;
+        let session = self.node.endpoint.dial_hello(address).await?;
+        match session.prove_with(&token, &verifier).await {
+            Err(ProveError::Redirected { to, .. }) => return Ok(Handover::Elsewhere(to)),
+            proved => proved?,
+        }
+        let greeting = |former_members| GreetRequest {
+            candidate: Some(self.member_candidate()),
+            peers: Vec::new(),
+            former_members,
+        };
+        let reply = session.client().greet(greeting(None)).await?.into_inner();
+        let rival = reply.candidate.and_then(|candidate| self.rival(&candidate));
+        if rival.is_none_or(|(_, standing)| standing == Standing::GaveWay) {
+            return Ok(Handover::Elsewhere(hinted_addresses(&reply.peers).collect()));
+        }
+        for part in parts {
+            session.client().greet(greeting(Some(part.clone()))).await?;
+        }
+        Ok(Handover::Done)
+    }
+}
+
+fn hinted_addresses(peers: &[Hint]) -> impl Iterator<Item = SocketAddr> {
     let addresses = peers.iter().take(MAX_HINTS).flat_map(|hint| parse_addresses(&hint.addresses));
     addresses.filter(|address| is_one_machine(address.ip()) && address.port() != 0)
 }

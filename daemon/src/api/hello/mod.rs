@@ -3,7 +3,6 @@
 //! admits nodes.
 
 mod admission;
-pub(crate) mod giving_way;
 mod late_founder;
 mod merging;
 pub mod neighbours;

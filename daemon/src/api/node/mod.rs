@@ -26,8 +26,8 @@ use muster_messages::node::{
     LeaseAddressReply, LeaseAddressRequest, NotLeader, PodChanges, PreVoteReply, ProbeMachineReply,
     ProbeMachineRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
     ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest, WatchRequest,
-    check_quorum_reply, propose_reply, read_index_reply,
+    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest,
+    WatchRequest, check_quorum_reply, propose_reply, read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;

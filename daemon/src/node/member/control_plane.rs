@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_gossip::Gossip;
 use muster_pki::identity::IdentityKey;
+use muster_sources::DiscoverySources;
 use muster_units::units::etcd::dir::EtcdDir;
 use muster_units::units::etcd::{self, EtcdUnit, InstalledEtcdProgram, policy};
 use openraft::rt::WatchReceiver as _;
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{JoinedAs, MemberRuntime, MemberTasks, controllers};
-use crate::api::hello::giving_way::{GivingWay, GivingWayController};
+use crate::api::hello::HelloService;
 use crate::api::hello::neighbours::NeighbourGreeter;
 use crate::api::operator::{self, OperatorContext};
 use crate::audit::file as audit_file;
@@ -42,13 +43,14 @@ use crate::raft::{self, RaftGroup, StartError};
 use crate::rollout::controller as rollout;
 use crate::rollout::observer::RolloutObserver;
 use crate::rollout::scrub;
+use crate::self_management::giving_way::{GivingWay, GivingWayController};
 use crate::startup::prepare::PreparedNode;
 use crate::status::LocalNode;
 use crate::status::StatusWriter;
 use muster_state::feature_level::SUPPORTED;
 use muster_storage::{OpenError, StoreError};
-use muster_types::{ClusterId, NodeId};
 use muster_types::error::chain;
+use muster_types::{ClusterId, NodeId};
 
 /// Time limit for a promoted node to get the log. Without a majority it must still serve operators, for a recovery.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -135,14 +137,7 @@ impl MemberRuntime {
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
         unit.start(member_tasks, &group, &self.status, &self.node)?;
-        let giving_way = GivingWay {
-            hello: self.hello,
-            group: group.clone(),
-            identity: Arc::clone(&identity),
-            hints: self.sources.hints(),
-            liveness: gossip.liveness(),
-        };
-        meet_others(member_tasks, giving_way);
+        meet_others(member_tasks, &group, self.hello, &identity, &self.sources, gossip);
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, .. } = member_tasks;
@@ -169,18 +164,34 @@ async fn replay(group: &RaftGroup, promoted: muster_state::RolesVersion) {
 }
 
 /// Starts the tasks that greet the nodes outside of this cluster, and give way to another cluster.
-fn meet_others(member_tasks: &mut MemberTasks, inputs: GivingWay) {
+fn meet_others(
+    member_tasks: &mut MemberTasks,
+    group: &RaftGroup,
+    hello: Arc<HelloService>,
+    identity: &Arc<IdentityKey>,
+    sources: &DiscoverySources,
+    gossip: &Gossip,
+) {
     let MemberTasks { tasks, stop, status, .. } = member_tasks;
     let neighbours = NeighbourGreeter {
-        endpoint: inputs.hello.node.endpoint.clone(),
-        hello: Arc::clone(&inputs.hello),
-        hints: inputs.hints.clone(),
+        endpoint: hello.node.endpoint.clone(),
+        hello: Arc::clone(&hello),
+        hints: sources.hints(),
         status: status.clone(),
-        group: inputs.group.clone(),
+        group: group.clone(),
     };
     tasks.spawn("neighbours", neighbours.run(stop.clone()));
-    let runtime = Runtime::new(inputs.group.clone(), status, stop.clone());
-    tasks.spawn(GivingWayController::NAME, runtime.always(GivingWayController::new(inputs)));
+    let giving_way = GivingWayController::new(GivingWay {
+        node: Arc::clone(&hello.node),
+        status: hello.status.clone(),
+        envoy: hello,
+        group: group.clone(),
+        identity: Arc::clone(identity),
+        hints: sources.hints(),
+        liveness: gossip.liveness(),
+    });
+    let runtime = Runtime::new(group.clone(), status, stop.clone());
+    tasks.spawn(GivingWayController::<HelloService>::NAME, runtime.always(giving_way));
 }
 
 /// Starts the tasks that decide when a node may go down.
@@ -315,9 +326,14 @@ async fn guard_history(guard: HistoryGuard, own: Arc<Participant>, stop: Cancell
 
 /// Stops the node when Raft has failed: a node that cannot write must not serve. If the cause is a feature level that
 /// this build does not support, the task `feature-level` does it.
-async fn watch_raft(group: RaftGroup, fatal_sender: mpsc::Sender<FatalError>, stop: CancellationToken) {
+async fn watch_raft(
+    group: RaftGroup,
+    fatal_sender: mpsc::Sender<FatalError>,
+    stop: CancellationToken,
+) {
     let mut metrics = group.metrics();
-    let failed = stop.run_until_cancelled(metrics.wait_until(|now| now.running_state.is_err())).await;
+    let failed =
+        stop.run_until_cancelled(metrics.wait_until(|now| now.running_state.is_err())).await;
     let why = failed.and_then(|failed| failed.ok()?.running_state.clone().err());
     let fatal = why.map(|why| FatalError::Store(why.to_string()));
     let is_supported = group.state().feature_level() <= SUPPORTED;

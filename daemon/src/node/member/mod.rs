@@ -291,7 +291,8 @@ impl MemberRuntime {
         let participant = Arc::clone(&self.participant);
         let started = match self.prepared.config.role {
             Role::ControlPlane => {
-                self.control_plane(&mut member_tasks, joined_as, (cluster, went_back), &gossip).await
+                self.control_plane(&mut member_tasks, joined_as, (cluster, went_back), &gossip)
+                    .await
             }
             Role::Worker => {
                 self.worker(&mut member_tasks, &gossip);
@@ -444,14 +445,19 @@ impl MemberRuntime {
     /// that the store was lost. A voter with an empty store could vote twice in one term.
     ///
     /// Returns the repair of a restored disk that an earlier run has begun.
-    async fn claim_store(&self, cluster: ClusterId, role: Role) -> Result<Option<WentBack>, FatalError> {
+    async fn claim_store(
+        &self,
+        cluster: ClusterId,
+        role: Role,
+    ) -> Result<Option<WentBack>, FatalError> {
         if role == Role::Worker {
             return Ok(None);
         }
         let state = Arc::clone(&self.prepared.state);
         let store = muster_storage::StoreIdentity { node: self.me(), cluster };
         let resume = move || {
-            let failed = |error: anyhow::Error| FatalError::state(state.path(), chain(&*error), &*error);
+            let failed =
+                |error: anyhow::Error| FatalError::state(state.path(), chain(&*error), &*error);
             WentBack::resume(&state, &store).map_err(failed)
         };
         let resumed = tokio::task::spawn_blocking(resume).await;
@@ -508,7 +514,11 @@ impl MemberRuntime {
 }
 
 /// Stops the node with an error.
-async fn fail(fatal_sender: &mpsc::Sender<FatalError>, fatal: FatalError, stop: &CancellationToken) {
+async fn fail(
+    fatal_sender: &mpsc::Sender<FatalError>,
+    fatal: FatalError,
+    stop: &CancellationToken,
+) {
     fatal_sender.send(fatal).await.ok();
     stop.cancelled().await;
 }

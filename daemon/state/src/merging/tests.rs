@@ -7,7 +7,7 @@ use crate::{Command, MemberReport};
 
 fn notice(cluster: u8) -> GiveWayNotice {
     let cluster = ClusterId::from_bytes([cluster; 32]);
-    GiveWayNotice { cluster, signer: key(1), signature: vec![3; SIGNATURE_LENGTH] }
+    GiveWayNotice { cluster, signer: key(1), signature: vec![3; 64] }
 }
 
 fn give_way() -> Command {

@@ -9,28 +9,25 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use futures::future::join_all;
 use muster_gossip::{LivenessState, LivenessView};
-use muster_messages::hello::{self as wire, GreetRequest};
+use muster_messages::hello as wire;
 use muster_pki::identity::IdentityKey;
-use muster_state::merging::{FormerMembers, GiveWay, Standing};
+use muster_state::command::{FormerMembers, GiveWay};
+use muster_state::merging::Standing;
 use muster_state::{ClusterState, Command};
-use muster_transport::hello::ProveError;
-use muster_types::ClusterId;
 use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use super::HelloService;
-use super::merging::{MAX_FORMER_MEMBERS, hinted_addresses};
 use crate::controller::{Controller, UNTIL_CHANGED};
 use crate::etcd::workloads;
 use crate::membership::claim::claim;
 use crate::membership::former_cluster;
-use crate::membership::referral::{Referral, notice_to_wire};
+use crate::membership::referral::{MAX_FORMER_MEMBERS, Referral, notice_to_wire};
 use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
-use crate::status::Successor;
+use crate::status::{LocalNode, StatusWriter, Successor};
 
 /// Age up to which a meeting is a reason to give way: longer than the interval between two greetings.
 const MAX_MEETING_AGE: Duration = Duration::from_secs(45);
@@ -51,9 +48,21 @@ const LONGEST_STAY: Duration = Duration::from_secs(20);
 /// Interval of the check whether the workers have left.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Speaks to the nodes of other clusters.
+pub(crate) trait Envoy: Send + Sync {
+    /// Gives the lists of members to the node at an address, if its cluster stays.
+    fn hand_over_to(
+        &self,
+        address: SocketAddr,
+        parts: &[wire::FormerMembers],
+    ) -> impl Future<Output = anyhow::Result<Handover>> + Send;
+}
+
 /// Inputs of the controller.
-pub(crate) struct GivingWay {
-    pub(crate) hello: Arc<HelloService>,
+pub(crate) struct GivingWay<E> {
+    pub(crate) envoy: Arc<E>,
+    pub(crate) node: Arc<LocalNode>,
+    pub(crate) status: StatusWriter,
     pub(crate) group: RaftGroup,
     pub(crate) identity: Arc<IdentityKey>,
     /// Addresses from the discovery sources.
@@ -61,8 +70,8 @@ pub(crate) struct GivingWay {
     pub(crate) liveness: watch::Receiver<LivenessView>,
 }
 
-pub(crate) struct GivingWayController {
-    inputs: GivingWay,
+pub(crate) struct GivingWayController<E> {
+    inputs: GivingWay<E>,
     /// The meeting that the last round has seen.
     successor: Option<Successor>,
     /// Time at which this node learned that the cluster has given way.
@@ -73,17 +82,17 @@ pub(crate) struct GivingWayController {
 }
 
 /// The answer at one address.
-enum Handover {
+pub(crate) enum Handover {
     Done,
     /// The node cannot take the list, and names others.
     Elsewhere(Vec<SocketAddr>),
 }
 
-impl Controller for GivingWayController {
+impl<E: Envoy> Controller for GivingWayController<E> {
     const NAME: &'static str = "giving-way";
 
     async fn round(&mut self) -> anyhow::Result<Duration> {
-        self.successor = self.inputs.hello.status().get(|node| node.successor.clone());
+        self.successor = self.inputs.node.status.get(|node| node.successor.clone());
         let state = self.inputs.group.state();
         if let Some(gave_way) = state.gave_way() {
             return Box::pin(self.depart(&state, gave_way)).await;
@@ -97,18 +106,18 @@ impl Controller for GivingWayController {
         Ok(UNTIL_CHANGED)
     }
 
-    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<> {
+    fn inputs(state: &ClusterState) -> impl PartialEq + Send + Sync + use<E> {
         state.gave_way().is_some()
     }
 
     async fn changed(&mut self) {
-        let (mut status, seen) = (self.inputs.hello.status().clone(), self.successor.clone());
+        let (mut status, seen) = (self.inputs.node.status.clone(), self.successor.clone());
         status.wait_until(|node| node.successor != seen).await;
     }
 }
 
-impl GivingWayController {
-    pub(crate) const fn new(inputs: GivingWay) -> Self {
+impl<E: Envoy> GivingWayController<E> {
+    pub(crate) const fn new(inputs: GivingWay<E>) -> Self {
         let further = BTreeSet::new();
         Self { inputs, successor: None, since: None, further, is_handed_over: false }
     }
@@ -134,9 +143,9 @@ impl GivingWayController {
         if since.elapsed() < stay {
             return Ok(POLL_INTERVAL);
         }
-        let hello = &self.inputs.hello;
-        let referral = self.inputs.referral(gave_way.notice.cluster, &gave_way.addresses)?;
-        former_cluster::leave(&hello.node.paths.state_dir, &referral, &hello.status).await?;
+        let GivingWay { node, status, .. } = &self.inputs;
+        let referral = referral(state, &gave_way.addresses)?;
+        former_cluster::leave(&node.paths.state_dir, &referral, status).await?;
         Ok(UNTIL_CHANGED)
     }
 
@@ -147,7 +156,7 @@ impl GivingWayController {
         addresses.extend(&gave_way.addresses);
         let inputs = &self.inputs;
         let attempts = addresses.iter().map(|address| {
-            timeout(HANDOVER_TIMEOUT, Box::pin(inputs.hand_over_to(*address, &parts)))
+            timeout(HANDOVER_TIMEOUT, Box::pin(inputs.envoy.hand_over_to(*address, &parts)))
         });
         let (mut named, mut failure) = (BTreeSet::new(), String::new());
         for (address, answer) in addresses.iter().zip(join_all(attempts).await) {
@@ -157,8 +166,8 @@ impl GivingWayController {
                 Err(error) => failure = format!("; {address}: {error:#}"),
             }
         }
-        let (hints, members) =
-            (Arc::clone(&inputs.hints.borrow()), inputs.hello.member_addresses());
+        let hints = Arc::clone(&inputs.hints.borrow());
+        let members = state.members().flat_map(|member| &member.addresses).copied().collect();
         for (found, known) in [(&named, &addresses), (&*hints, &members)] {
             let new = found.difference(known).copied();
             self.further.extend(new.sample(&mut rand::rng(), MAX_FURTHER_ADDRESSES));
@@ -167,7 +176,7 @@ impl GivingWayController {
     }
 }
 
-impl GivingWay {
+impl<E: Envoy> GivingWay<E> {
     /// Gives way, or claims a cluster that has data. While that is unknown it does neither.
     async fn decide(&self, state: &ClusterState, successor: &Successor) -> anyhow::Result<()> {
         let Successor { cluster: to, addresses, .. } = successor;
@@ -177,8 +186,7 @@ impl GivingWay {
             warn!(reason, "this cluster does not give way");
             return Ok(());
         }
-        let own = state.birth().context("the cluster is not founded")?.cluster_id;
-        let notice = self.referral(own, addresses)?.sign(&self.identity);
+        let notice = referral(state, addresses)?.sign(&self.identity);
         let give = GiveWay { notice, to: *to, addresses: addresses.clone() };
         let outcome =
             self.group.propose(Command::GiveWay(Box::new(give))).await.with_context(waits)?;
@@ -189,9 +197,7 @@ impl GivingWay {
 
     async fn reason_to_stay(&self, state: &ClusterState) -> anyhow::Result<Option<String>> {
         // Such a cluster is old, and has got its first feature level only now.
-        if tokio::fs::try_exists(self.hello.node.paths.state_dir.join(muster_migrate::BACKUP))
-            .await?
-        {
+        if tokio::fs::try_exists(self.node.paths.state_dir.join(muster_migrate::BACKUP)).await? {
             return Ok(Some("it was migrated from an early version".to_owned()));
         }
         let client = EtcdClients::default().member(state, &self.group.me(), clock::now())?;
@@ -199,43 +205,19 @@ impl GivingWay {
         Ok(found.map(|key| format!("etcd has the key {key:?}")))
     }
 
-    fn referral(&self, cluster: ClusterId, addresses: &[SocketAddr]) -> anyhow::Result<Referral> {
-        let (token, verifier) = self.hello.founding_token().context("no founding token")?;
-        Ok(Referral { cluster, token, verifier, addresses: addresses.to_vec() })
-    }
-
     fn has_live_worker(&self, state: &ClusterState) -> bool {
         let seen = Arc::clone(&self.liveness.borrow());
         let mut workers = state.members().filter(|member| !member.is_control_plane());
         workers.any(|one| seen.get(&one.id).is_some_and(|peer| peer.state == LivenessState::Alive))
     }
+}
 
-    async fn hand_over_to(
-        &self,
-        address: SocketAddr,
-        parts: &[wire::FormerMembers],
-    ) -> anyhow::Result<Handover> {
-        let (token, verifier) = self.hello.founding_token().context("no founding token")?;
-        let session = self.hello.node.endpoint.dial_hello(address).await?;
-        match session.prove_with(&token, &verifier).await {
-            Err(ProveError::Redirected { to, .. }) => return Ok(Handover::Elsewhere(to)),
-            proved => proved?,
-        }
-        let greeting = |former_members| GreetRequest {
-            candidate: Some(self.hello.member_candidate()),
-            peers: Vec::new(),
-            former_members,
-        };
-        let reply = session.client().greet(greeting(None)).await?.into_inner();
-        let rival = reply.candidate.and_then(|candidate| self.hello.rival(&candidate));
-        if rival.is_none_or(|(_, standing)| standing == Standing::GaveWay) {
-            return Ok(Handover::Elsewhere(hinted_addresses(&reply.peers).collect()));
-        }
-        for part in parts {
-            session.client().greet(greeting(Some(part.clone()))).await?;
-        }
-        Ok(Handover::Done)
-    }
+/// Returns the referral for this cluster's members. No operator has revoked its founding token.
+fn referral(state: &ClusterState, addresses: &[SocketAddr]) -> anyhow::Result<Referral> {
+    let birth = state.birth().context("the cluster is not founded")?;
+    let verifier = state.token(&birth.token).context("no founding token")?.verifier.clone();
+    let (cluster, token) = (birth.cluster_id, birth.token.clone());
+    Ok(Referral { cluster, token, verifier, addresses: addresses.to_vec() })
 }
 
 /// Returns the members of this cluster, and of those that have given way to it.
