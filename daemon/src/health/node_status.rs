@@ -95,7 +95,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
     let waiting_for = waiting_for(&inputs);
     let other_clusters = inputs.node.other_clusters.recent(now);
     let other_clusters = other_clusters.map(|(id, last)| other_cluster(*id, last)).collect();
-    let copied = own.instances.copied(now).into_iter().map(copied_identity).collect();
+    let copied = copied_identities(own, now);
     let NodeStatus {
         units,
         operator_leaf,
@@ -138,6 +138,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         unit_versions,
         pod_network_address: other_address.as_ref().map_or_default(ToString::to_string),
         controllers: controllers.messages(),
+        history: own.history.lock().status.clone(),
         failing_watches: muster_kubernetes::api::watch::failures(),
         units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
         clock_ms: clock::now_millis().as_millis(),
@@ -210,9 +211,16 @@ fn leaves(
     of_node.chain(of_units).filter_map(leaf_message).collect()
 }
 
-fn copied_identity((node, machines): (NodeId, [SocketAddr; 2])) -> wire::CopiedIdentity {
-    let addresses = machines.iter().map(ToString::to_string).collect();
-    wire::CopiedIdentity { node: node.to_vec(), addresses }
+fn copied_identities(own: &LocalNode, now: std::time::Instant) -> Vec<wire::CopiedIdentity> {
+    let message = |node: NodeId, machines: &[SocketAddr], is_held| {
+        let addresses = machines.iter().map(ToString::to_string).collect();
+        wire::CopiedIdentity { node: node.to_vec(), addresses, is_held }
+    };
+    let members = own.trust.borrow().directory.len();
+    let running = own.instances.copied(members, now);
+    let running = running.into_iter().map(|(node, at)| message(node, &at, false));
+    let held = own.instances.held(now).into_iter().map(|(node, at)| message(node, &[at], true));
+    running.chain(held).collect()
 }
 
 fn policy_message(status: PolicyStatus) -> wire::NetworkPolicyStatus {

@@ -4,7 +4,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_messages::node::ReportRequest;
 use muster_types::NodeId;
@@ -16,10 +15,7 @@ use super::report::send_report;
 use super::twins::{self, Twin, TwinSearch};
 use crate::machine::home;
 use crate::status::LocalNode;
-
-/// Interval between two calls, and its growth with each member.
-const INTERVAL: Duration = Duration::from_secs(10);
-const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(10);
+use crate::status::instances::call_interval;
 
 /// Shows this instance of node `me`. Returns once it must give way, and has recorded that. `former` has the addresses
 /// that the node had before this start.
@@ -50,8 +46,8 @@ async fn wait_for_twin(node: &LocalNode, me: NodeId, former: &[SocketAddr]) -> T
         {
             return twin;
         }
-        let members = u32::try_from(directory.len()).unwrap_or(u32::MAX);
+        let interval = call_interval(directory.len());
         drop(trust);
-        sleep(INTERVAL + INTERVAL_PER_MEMBER.saturating_mul(members)).await;
+        sleep(interval).await;
     }
 }

@@ -24,9 +24,16 @@ const HOLD_TIME: Duration = Duration::from_secs(15);
 /// Held machines that are kept. A template of a member may have many clones.
 const MAX_HELD: usize = 64;
 
-/// Time for which a copy is reported after the last call of either machine. Longer than the longest
-/// interval between calls.
-const REPORT_TIME: Duration = Duration::from_mins(4);
+/// Returns the interval between two calls of a member.
+pub(crate) fn call_interval(members: usize) -> Duration {
+    let members = u32::try_from(members).unwrap_or(u32::MAX);
+    Duration::from_secs(10) + Duration::from_millis(10).saturating_mul(members)
+}
+
+/// Returns the time for which a copy is reported after the last call of either machine. A round may include a search.
+fn report_time(members: usize) -> Duration {
+    call_interval(members).saturating_mul(3)
+}
 
 /// Instances that called this node.
 #[derive(Debug)]
@@ -152,11 +159,13 @@ impl CallerInstances {
         given
     }
 
-    /// Returns the members that two machines claim to be, with the address of each machine.
-    pub fn copied(&self, now: Instant) -> BTreeMap<NodeId, [SocketAddr; 2]> {
+    /// Returns the members that two machines claim to be, with the address of each machine. The cluster has this many
+    /// `members`.
+    pub fn copied(&self, members: usize, now: Instant) -> BTreeMap<NodeId, [SocketAddr; 2]> {
         let mut table = self.lock();
-        let is_recent =
-            |instance: &Instance| now.saturating_duration_since(instance.called) < REPORT_TIME;
+        let is_recent = |instance: &Instance| {
+            now.saturating_duration_since(instance.called) < report_time(members)
+        };
         table.members.retain(|_, known| known.iter().any(is_recent));
         let machines = |known: &Vec<Instance>| match known.as_slice() {
             [a, b] if is_recent(a) && is_recent(b) && a.ran_after(b) && b.ran_after(a) => {
@@ -185,10 +194,10 @@ mod tests {
             let last = received.get(id).copied().unwrap_or(0);
             let address = SocketAddr::from(([192, 0, 2, 1], 50_000));
             received.insert(*id, instances.record(member, *id, last, address, now));
-            instances.copied(now).contains_key(&member)
+            instances.copied(2, now).contains_key(&member)
         };
         let found = order.iter().map(call).collect();
-        assert!(instances.copied(now + REPORT_TIME).is_empty(), "the machines are gone");
+        assert!(instances.copied(2, now + report_time(2)).is_empty(), "the machines are gone");
         found
     }
 
@@ -219,9 +228,9 @@ mod tests {
         });
         let (one, two) = (Some(address(1)), Some(address(2)));
         assert_eq!(heard, [None, None, one, None, two, one, two]);
-        assert_eq!(instances.copied(now).len(), 1);
+        assert_eq!(instances.copied(2, now).len(), 1);
         instances.record_hold(member, address(2), now);
-        assert!(instances.copied(now).is_empty());
+        assert!(instances.copied(2, now).is_empty());
         assert_eq!(instances.held(now), [(member, address(2))]);
         assert_eq!(instances.held(now + HOLD_TIME), []);
     }
@@ -234,6 +243,6 @@ mod tests {
         for id in [1, 2, 1, 2, 1, 2] {
             instances.record(member, id, u64::MAX, address, now);
         }
-        assert!(instances.copied(now).is_empty());
+        assert!(instances.copied(2, now).is_empty());
     }
 }

@@ -68,6 +68,6 @@ fn a_clone_starts_no_pod_and_ends_those_that_it_has_started_behind_a_partition()
         cluster.kill("worker-3")?;
         let address = cluster.node("worker-1").host.address().to_string();
         kubectl.until("get node worker-1 -o jsonpath={.status.addresses[0].address}", &address)?;
-        cluster.until_healthy()
+        cluster.until_healthy_within(Duration::from_secs(90))
     });
 }
