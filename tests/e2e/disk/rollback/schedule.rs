@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use muster_tests::checker::schedule::rng::SplitMix64;
 
+use super::observed::THREE;
+
 /// The machines. The first three found the cluster.
 pub(super) const MACHINES: [&str; 4] = ["cp-1", "cp-2", "cp-3", "worker-1"];
 
@@ -62,7 +64,10 @@ impl RestoreSchedule {
             at += 1 + usize::from(rng.node(left));
             events.insert(at, change);
         }
-        let events = events.into_iter().map(|event| (event, pause(&mut rng, 7000))).collect();
+        let drops_rotation = is_rotation_beyond_repair(&events);
+        let mut events: Vec<_> =
+            events.into_iter().map(|event| (event, pause(&mut rng, 7000))).collect();
+        events.retain(|(event, _)| !drops_rotation || *event != LifeEvent::Rotate);
 
         let mut off = shuffled(&mut rng);
         off.retain(|name| restored.contains(name) || rng.chance(1, 2));
@@ -72,6 +77,16 @@ impl RestoreSchedule {
             if rng.chance(1, 2) { ForkChoice::NewestDisk } else { ForkChoice::FirstToServe };
         Self { events, starts, writes_during_starts, choice, overlaps: rng.chance(1, 2) }
     }
+}
+
+/// Returns true if a machine keeps the new CAs, but no founder that still votes does. The restored nodes cannot trust that
+/// machine, as docs/limits.md says.
+fn is_rotation_beyond_repair(events: &[LifeEvent]) -> bool {
+    let earlier = || events.iter().take_while(|event| **event != LifeEvent::Rotate);
+    let has_new_cas = |name: &'static str| !earlier().any(|event| *event == LifeEvent::Image(name));
+    let votes = |name: &'static str| !events.contains(&LifeEvent::Demote(name));
+    MACHINES.into_iter().any(has_new_cas)
+        && !THREE.into_iter().any(|founder| has_new_cas(founder) && votes(founder))
 }
 
 fn shuffled(rng: &mut SplitMix64) -> Vec<&'static str> {

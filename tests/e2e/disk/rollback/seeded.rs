@@ -259,10 +259,10 @@ impl RestoreRun {
             let failed = observed.failed_history(chosen)?;
             if let Some(check) = failed {
                 if kept.is_none() && check.detail.contains("recover --keep") {
-                    report(format_args!("keeping {chosen}, because: {}", check.detail));
                     let keep = ["recover", "--keep", chosen, "--yes"];
                     observed.cluster.ctl_at(chosen, &keep)?.success()?;
                     kept = Some(chosen);
+                    report(format_args!("kept {chosen}, because: {}", check.detail));
                 }
                 bail!("{check:?}");
             }
