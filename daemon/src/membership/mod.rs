@@ -8,6 +8,7 @@ pub mod cluster_view;
 pub mod directory;
 pub mod former_cluster;
 pub mod founding;
+pub(crate) mod handover;
 pub mod instance;
 pub mod new_identity;
 pub mod node_reset;

@@ -16,9 +16,6 @@ use serde::{Deserialize, Serialize};
 /// Keeps the signature from meaning anything else.
 const LABEL: &[u8] = b"muster give way 1: ";
 
-/// Number of node ids in one greeting, which is limited to 64 KiB.
-pub(crate) const MAX_FORMER_MEMBERS: usize = 1024;
-
 /// A referral that this node has checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Referral {

@@ -23,7 +23,8 @@ use crate::controller::{Controller, UNTIL_CHANGED};
 use crate::etcd::workloads;
 use crate::membership::claim::claim;
 use crate::membership::former_cluster;
-use crate::membership::referral::{MAX_FORMER_MEMBERS, Referral, notice_to_wire};
+use crate::membership::handover::{Envoy, Handover, MAX_FORMER_MEMBERS};
+use crate::membership::referral::{Referral, notice_to_wire};
 use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
@@ -48,16 +49,6 @@ const LONGEST_STAY: Duration = Duration::from_secs(20);
 /// Interval of the check whether the workers have left.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Speaks to the nodes of other clusters.
-pub(crate) trait Envoy: Send + Sync {
-    /// Gives the lists of members to the node at an address, if its cluster stays.
-    fn hand_over_to(
-        &self,
-        address: SocketAddr,
-        parts: &[wire::FormerMembers],
-    ) -> impl Future<Output = anyhow::Result<Handover>> + Send;
-}
-
 /// Inputs of the controller.
 pub(crate) struct GivingWay<E> {
     pub(crate) envoy: Arc<E>,
@@ -79,13 +70,6 @@ pub(crate) struct GivingWayController<E> {
     /// Further addresses for the handover. The other cluster may have given way in turn.
     further: BTreeSet<SocketAddr>,
     is_handed_over: bool,
-}
-
-/// The answer at one address.
-pub(crate) enum Handover {
-    Done,
-    /// The node cannot take the list, and names others.
-    Elsewhere(Vec<SocketAddr>),
 }
 
 impl<E: Envoy> Controller for GivingWayController<E> {

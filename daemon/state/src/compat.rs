@@ -151,8 +151,13 @@ fn commands() -> Vec<(&'static str, Command)> {
     commands.extend(commands_of_level_two().into_iter().chain(crate::rollout::samples::commands()));
     commands.extend(newer_starts().into_iter().chain(reencryption()).chain(starts_in_stages()));
     commands.extend(events::samples().into_iter().chain(image_archives::samples()));
+    commands.extend(later_commands());
+    commands
+}
+
+fn later_commands() -> Vec<(&'static str, Command)> {
     let release = Release { kubernetes: Some(Version::new(1, 34, 3)), ..release(2) };
-    commands.push(("add-release-with-kubernetes", add(release)));
+    let mut commands = vec![("add-release-with-kubernetes", add(release))];
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
     commands.extend(crate::restore::tests::samples().into_iter().chain(merging::samples()));
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));

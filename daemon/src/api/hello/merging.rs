@@ -23,10 +23,10 @@ use tonic::Status;
 
 use super::{HelloService, HelloStage, recent_state};
 use crate::membership::claim::claim;
-use crate::membership::referral::{MAX_FORMER_MEMBERS, Referral, notice_from_wire};
+use crate::membership::handover::{Envoy, Handover, MAX_FORMER_MEMBERS};
+use crate::membership::referral::{Referral, notice_from_wire};
 use crate::raft::RaftGroup;
 use crate::raft::grpc_status::unavailable;
-use crate::self_management::giving_way::{Envoy, Handover};
 use crate::status::Successor;
 
 /// Beginning of the birth fields that come from the command line, and not from the file.
