@@ -17,8 +17,8 @@ use muster_tests::{ClusterPlan, Lab, eventually, report, scenario};
 use super::observed::{ObservedCluster, PREFIX, THREE};
 use super::schedule::{ForkChoice, LifeEvent, MACHINES, RestoreSchedule};
 
-/// A majority that takes writes, all machines from different moments, and one voter from before new roles and a rotation.
-const DEFAULT_SEEDS: [u64; 3] = [4, 21, 39];
+/// All machines from different moments; one voter from before new roles and a rotation; a fork, which few seeds have.
+const DEFAULT_SEEDS: [u64; 3] = [21, 39, 11_133];
 
 /// Pause of the client of etcd between two writes.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
