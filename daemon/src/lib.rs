@@ -11,6 +11,7 @@ mod controller;
 pub mod disruption;
 pub mod etcd;
 pub mod health;
+mod history;
 pub mod install;
 pub mod kubernetes;
 mod log_forwarding;

@@ -72,10 +72,11 @@ pub(super) async fn keep(
 
 impl Choice {
     fn loss(&self) -> String {
-        let counts = self.loss.as_ref().map_or_default(|Loss { etcd_writes, actions, changed_at }| {
-            let until = changed_at.as_ref().map_or_default(|time| format!(", until {time}"));
-            format!(" (at least {etcd_writes} writes to etcd and {actions} actions{until})")
-        });
+        let counts =
+            self.loss.as_ref().map_or_default(|Loss { etcd_writes, actions, changed_at }| {
+                let until = changed_at.as_ref().map_or_default(|time| format!(", until {time}"));
+                format!(" (at least {etcd_writes} writes to etcd and {actions} actions{until})")
+            });
         let nodes = sanitize(&self.giving_up.join(", "));
         format!("the cluster loses the changes that are only on {nodes}{counts}")
     }

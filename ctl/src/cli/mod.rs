@@ -28,6 +28,7 @@ mod failure_tolerance;
 mod files;
 mod first_settings;
 mod follow;
+mod fork;
 mod get;
 mod health;
 mod help;

@@ -272,7 +272,8 @@ impl NodeView {
     /// The next step for a member that is not ready. A removal needs a majority.
     fn next_step(&self, is_stale: bool) -> Option<String> {
         let was_asked = self.unreachable.as_deref() != Some(NOT_ASKED);
-        let name = self.name.as_ref().filter(|_| was_asked && !self.ready && !self.is_history_open)?;
+        let name =
+            self.name.as_ref().filter(|_| was_asked && !self.ready && !self.is_history_open)?;
         if self.unreachable.is_some() {
             // A node that has stopped itself may have the only good data, and may not have told the cluster.
             let last_resort = match (&self.stop_reason, is_stale) {

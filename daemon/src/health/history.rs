@@ -24,7 +24,7 @@ pub(super) fn findings(inputs: &HealthInputs) -> RuleOutcome {
         Finding::on(name, text).with_next("status")
     });
     findings.extend(absent.collect::<Vec<_>>());
-    findings.extend(waiting(&nodes));
+    findings.extend(waiting(&nodes, inputs.leaderless.is_none()));
     found(findings)
 }
 
@@ -33,30 +33,25 @@ fn join<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 /// Describes the nodes whose disks have gone back.
-fn waiting(nodes: &[(&str, &HistoryStatus)]) -> Option<Finding> {
+fn waiting(nodes: &[(&str, &HistoryStatus)], has_leader: bool) -> Option<Finding> {
     let restored = join(nodes.iter().filter(|(_, it)| it.went_back).map(|(name, _)| *name));
     let awaited = nodes.iter().flat_map(|(_, it)| it.awaited.iter().map(String::as_str));
-    let awaited: BTreeSet<_> = awaited.collect();
-    let (first, silent) = (awaited.first(), join(awaited.iter().copied()));
-    let (text, next) = match (restored.as_str(), first) {
-        ("", None) => return None,
-        (_, None) => (format!("the disk of {restored} was restored; its repair is under way"), "status"),
-        ("", Some(_)) => (
-            format!(
-                "a disk was restored, and a worker has seen newer data, which {silent} may have; start {silent}, \
-                 which loses nothing; without that machine, `musterctl node remove` loses what only it has"
-            ),
-            "status",
-        ),
-        (_, Some(_)) => (
-            format!(
-                "the disk of {restored} was restored, and {silent} may have newer data and does not answer; start \
-                 {silent}, which loses nothing; or `musterctl recover` removes {silent}, and loses what only it has"
-            ),
-            "recover",
-        ),
+    // Nodes whose images differ in their roles may not know each other.
+    let has_answered = |name: &&str| nodes.iter().any(|(other, _)| other == name);
+    let awaited: BTreeSet<_> = awaited.filter(|name| !has_answered(name)).collect();
+    let disk =
+        if restored.is_empty() { "a disk".to_owned() } else { format!("the disk of {restored}") };
+    let Some(first) = awaited.first() else {
+        let text = format!("{disk} was restored; its repair is under way");
+        return (!restored.is_empty()).then(|| Finding::from(text).with_next("status"));
     };
-    Some(Finding { text, node: first.map(|name| (*name).to_owned()), next: Some(next.to_owned()) })
+    let silent = join(awaited.iter().copied());
+    let command = if has_leader { format!("node remove {first}") } else { "recover".to_owned() };
+    let text = format!(
+        "{disk} was restored, and {silent} may have newer data and does not answer; start {silent}, which loses \
+         nothing; or `musterctl {command}` removes {silent}, and loses what only it has"
+    );
+    Some(Finding::on(first, text).with_next(if has_leader { "status" } else { "recover" }))
 }
 
 /// One side of a fork.
@@ -72,7 +67,9 @@ pub(crate) fn forks(nodes: &[(&str, &HistoryStatus)]) -> Vec<Finding> {
     for (name, status) in nodes {
         for Fork { node, own, other } in &status.forks {
             let mut sides = [(*name, *own), (node.as_str(), *other)];
-            sides.sort_by_key(|(name, changes)| (changes.map(|it| it.changed_ms), own.map(|_| *name)));
+            sides.sort_by_key(|(name, changes)| {
+                (changes.map(|it| it.changed_ms), own.map(|_| *name))
+            });
             let [(newer, of_newer), (restored, changes)] = sides;
             let (known, side) = by_newer.entry(newer).or_default();
             (*known, side.changes) = (of_newer, changes);

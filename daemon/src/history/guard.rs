@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::marker::WentBack;
-use super::step::{Changes, Facts, Position, Step, is_replaced_by, next_step};
+use super::step::{Changes, Facts, Peer, Position, Step, is_replaced_by, next_step};
 use super::survey::{self, Survey};
 use super::{set_aside, stamp};
 use crate::machine::state_dir::StateDir;
@@ -161,7 +161,8 @@ impl HistoryGuard {
         let lost_entries = lost_entries.or_else(|| self.lost_entries());
         let state = self.group.state_with_whole_log().await?;
         self.note_forks(&state, &survey, &mut findings.forks);
-        let replacing = survey.peers.iter().filter(|(node, peer)| is_replaced_by(&state, node, peer));
+        let replacing =
+            survey.peers.iter().filter(|(node, peer)| is_replaced_by(&state, node, peer));
         findings.replacing.extend(replacing.map(|(node, _)| *node));
         findings.replacing.retain(|node| findings.forks.contains_key(node));
         let (lost, heard) = self.note_timelines(&survey);
@@ -186,7 +187,11 @@ impl HistoryGuard {
         };
         let (step, silent) = (next_step(&facts), facts.silent());
         let is_lost = lost.is_some_and(|lost| lost >= state.timeline());
-        let awaited = silent.iter().filter(|_| is_lost || self.marker.is_some());
+        let has_gone_back = |peer: &Peer| peer.position.went_back.is_some();
+        let is_stuck = !survey.own.has_leader && survey.peers.values().any(has_gone_back);
+        let awaited = silent.iter().filter(|_| is_lost || is_stuck || self.marker.is_some());
+        // A node with an empty log knows no names, and plans no recovery.
+        let awaited = awaited.filter(|_| state.birth().is_some());
         let awaited = awaited.map(|node| state.name_or_id(node)).collect();
         drop(state);
         findings.handled_exit = lost_entries.or(findings.handled_exit);
@@ -197,7 +202,7 @@ impl HistoryGuard {
             awaited,
             forks: findings.forks.values().cloned().collect(),
         };
-        let has_question = status.went_back || is_lost || !status.forks.is_empty();
+        let has_question = status.went_back || is_lost || is_stuck || !status.forks.is_empty();
         self.own.history.lock().status = has_question.then_some(status);
         done.and(self.record_newer_data(&survey).await)
     }
@@ -230,7 +235,8 @@ impl HistoryGuard {
             forks.insert(*node, wire::Fork { node: name, own, other });
         }
         for node in self.group.conflicting_peers().intersection(&survey.old) {
-            forks.insert(*node, wire::Fork { node: state.name_or_id(node), own: None, other: None });
+            forks
+                .insert(*node, wire::Fork { node: state.name_or_id(node), own: None, other: None });
         }
         for (_, fork) in forks.iter().filter(|(node, _)| !before.contains(*node)) {
             warn!(peer = fork.node, "that node has another history; see `musterctl health`");
@@ -253,10 +259,11 @@ impl HistoryGuard {
     /// On the leader: records the nodes with newer data, so that the cluster knows them when they are off.
     async fn record_newer_data(&self, survey: &Survey) -> Result<()> {
         for (node, peer) in &survey.peers {
-            let is_new = peer.fork.is_some_and(|fork| !fork.other.is_empty() && !fork.own.is_empty())
-                && self.group.is_leader()
-                && self.group.state().feature_level() >= ONE_HISTORY
-                && !self.group.state().has_newer_data(node);
+            let is_new =
+                peer.fork.is_some_and(|fork| !fork.other.is_empty() && !fork.own.is_empty())
+                    && self.group.is_leader()
+                    && self.group.state().feature_level() >= ONE_HISTORY
+                    && !self.group.state().has_newer_data(node);
             if is_new {
                 let event = ObservedEvent::NewerData;
                 let record = RecordEvent { node: *node, event, nonce: rand::random() };

@@ -76,7 +76,8 @@ impl ProgressController {
             self.clients.member(&state, &node, clock::now()).ok()
         })?;
         let status = timeout(ETCD_TIMEOUT, member.status()).await.ok()?;
-        let status = status.inspect_err(|error| debug!(error = chain(error), "no revision")).ok()?;
+        let status =
+            status.inspect_err(|error| debug!(error = chain(error), "no revision")).ok()?;
         // A member that is cut off would tell its last revision for ever.
         self.member = status.leader.map(|_| member);
         Some(status.revision)

@@ -70,9 +70,14 @@ pub(super) struct Verdict {
 /// The reply to a report.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Answer {
-    ControlPlane { report: Box<Report>, verdict: Verdict },
+    ControlPlane {
+        report: Box<Report>,
+        verdict: Verdict,
+    },
     /// An encoded `SignedProgress`.
-    Worker { witnessed: Vec<u8> },
+    Worker {
+        witnessed: Vec<u8>,
+    },
 }
 
 /// This node's history at one moment.
@@ -99,7 +104,8 @@ impl OwnHistory {
         let etcd_runs = unit.as_ref().is_some_and(|unit| unit.pid.is_some());
         let generation = whole.etcd().node(&group.me()).map(|plan| plan.generation);
         let etcd = read_etcd(own, generation, etcd_runs).await;
-        let etcd = etcd.inspect_err(|error| warn!(error = chain(&**error), "cannot read etcd's log"));
+        let etcd =
+            etcd.inspect_err(|error| warn!(error = chain(&**error), "cannot read etcd's log"));
         let (is_unreadable, etcd) = (etcd.is_err(), etcd.ok().flatten().map(Arc::new));
         let (mark, state) = (group.history_mark().await, group.state());
         // After a power cut a node may not know that its last entries are committed.
@@ -214,7 +220,8 @@ async fn read_etcd(
 
 /// Returns true for a node that an operator has given up. It is fenced instead.
 fn is_left_behind(state: &ClusterState, node: &NodeId, report: &Report) -> bool {
-    let is_forgotten = state.member(node).is_none() && report.memory.roles.timeline < state.timeline();
+    let is_forgotten =
+        state.member(node).is_none() && report.memory.roles.timeline < state.timeline();
     state.is_removed(node) || (is_forgotten && state.was_recovered_by_operator())
 }
 
@@ -227,9 +234,12 @@ pub(crate) async fn answer(
     let other: Report = decode(report, "report of a history")?;
     let trust = Arc::clone(&own.trust.borrow());
     let is_trusted = is_control_plane(&trust, &caller.public_key, &other.chain);
-    // A node must compare before its demotion erases its data, also after a rotation of the CAs.
+    // After a rotation of the CAs, a certificate proves nothing to a node with older roles. A demoted caller must compare
+    // before it erases its data, and a node that has gone back may have missed the caller's promotion.
     let demoted = own.status.group().map(|group| group.state().demoted_index(&caller.node_id));
-    if !is_trusted && demoted.unwrap_or_default() == LogIndex::default() {
+    let may_ask = demoted.unwrap_or_default() != LogIndex::default()
+        || (caller.role.is_some() && own.history.lock().went_back.is_some());
+    if !is_trusted && !may_ask {
         return Err(Status::permission_denied(""));
     }
     if own.role == Role::Worker {

@@ -113,7 +113,9 @@ pub(super) enum Step {
     /// It votes in Raft again: its log is the one that continues.
     Lead,
     /// It lets etcd run again, with its data or without.
-    ReleaseEtcd { keeps_data: bool },
+    ReleaseEtcd {
+        keeps_data: bool,
+    },
     /// It continues the cluster from the newest logs. Without a leader it takes Raft over.
     Recover(RecoverCluster),
     /// It tells the others that clients have seen a history of this timeline that theirs lacks.
@@ -153,12 +155,16 @@ impl Facts<'_> {
         let newest = self.positions().map(|(_, position)| position.log.index).max();
         let current = self.witnesses().filter(|it| it.roles.timeline >= self.state.timeline());
         // They may have joined the control plane after all images.
-        let later = current.flat_map(|memory| &memory.stored).filter(|(node, stored)| {
-            Some(**stored) > newest && !self.workers.contains_key(*node) && !self.state.is_removed(node)
-        });
+        let later = current
+            .flat_map(|memory| &memory.stored)
+            .filter(|(node, stored)| Some(**stored) > newest && !self.state.is_removed(node));
         let mut nodes = self.state.control_plane_ids();
         nodes.extend(later.map(|(node, _)| *node));
-        nodes.retain(|node| self.position(node).is_none());
+        // It was demoted after all images, and does not remember which worker has taken its place.
+        if nodes.iter().any(|node| self.workers.get(node) == Some(&None)) {
+            nodes.extend(self.state.members().map(|member| member.id));
+        }
+        nodes.retain(|node| self.position(node).is_none() && !self.workers.contains_key(node));
         nodes
     }
 
@@ -204,7 +210,8 @@ impl Facts<'_> {
 
     /// Returns the last entry that a memory knows this node to have stored, if its log lacks that.
     fn forgotten(&self, memory: &Memory) -> Option<LogIndex> {
-        let counts = memory.roles >= self.promoted && memory.roles.timeline >= self.state.timeline();
+        let counts =
+            memory.roles >= self.promoted && memory.roles.timeline >= self.state.timeline();
         memory.stored.get(&self.me).copied().filter(|stored| counts && *stored > self.reached)
     }
 
@@ -275,7 +282,8 @@ impl Facts<'_> {
 
     /// A learner counts as healthy without a majority too.
     fn etcd_serves(&self) -> bool {
-        let votes = |node: &NodeId| self.state.etcd().node(node).is_some_and(|it| it.phase.has_vote());
+        let votes =
+            |node: &NodeId| self.state.etcd().node(node).is_some_and(|it| it.phase.has_vote());
         let others = self.same_history().map(|(node, peer)| (node, &peer.position));
         others.chain([(&self.me, &self.own)]).any(|(node, it)| it.etcd_serves && votes(node))
     }
@@ -323,7 +331,10 @@ impl Facts<'_> {
         if self.is_source(&self.me, &self.own) {
             return Step::ReleaseEtcd { keeps_data: true };
         }
-        if self.etcd_serves() || (self.own.etcd.is_none() && !self.own.is_unreadable) || !self.old.is_empty() {
+        if self.etcd_serves()
+            || (self.own.etcd.is_none() && !self.own.is_unreadable)
+            || !self.old.is_empty()
+        {
             return Step::ReleaseEtcd { keeps_data: false };
         }
         Step::Wait

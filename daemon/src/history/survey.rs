@@ -19,8 +19,8 @@ use tracing::debug;
 use super::report::{Answer, OwnHistory, Report};
 use super::step::{Fork, Peer, Position};
 use super::witness::{self, Memory, is_control_plane};
-use crate::raft::{RaftGroup, Standing};
 use crate::raft::codec::{decode, encode};
+use crate::raft::{RaftGroup, Standing};
 use crate::status::LocalNode;
 
 /// Time limit for a handshake, and so the longest time by which a dead node delays a start. It allows for one lost packet.
@@ -32,8 +32,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a worker. It answers from memory, and must not be able to delay the control plane.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Workers that a node without a leader asks.
+/// Workers that a node without a leader asks, and that one asks which has gone back: any may have been promoted since.
 const MAX_WORKERS: usize = 8;
+const MAX_WORKERS_AFTER_RESTORE: usize = 256;
 
 /// The answers of one round.
 #[derive(Debug, Default)]
@@ -62,7 +63,12 @@ pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, St
     let mut targets: BTreeMap<_, _> =
         introduced.iter().map(|(node, address)| (*node, vec![*address])).collect();
     let control_plane: BTreeSet<_> = trust.control_plane().map(|(node, _)| *node).collect();
-    let workers = witness::workers(&trust).take(if group.has_live_leader() { 0 } else { MAX_WORKERS });
+    let max_workers = match history.report.position {
+        Position { has_leader: true, .. } => 0,
+        Position { went_back: None, .. } => MAX_WORKERS,
+        Position { went_back: Some(_), .. } => MAX_WORKERS_AFTER_RESTORE,
+    };
+    let workers = witness::workers(&trust).take(max_workers);
     for node in control_plane.iter().chain(&apart).copied().chain(workers) {
         let known = trust.directory.get(&node).into_iter().flat_map(|peer| &peer.addresses);
         targets.entry(node).or_default().extend(known);
@@ -70,8 +76,9 @@ pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, St
     let state = group.state();
     targets.retain(|node, _| *node != group.me() && !state.is_removed(node));
     drop(state);
-    let is_peer =
-        |node: &NodeId| control_plane.contains(node) || introduced.contains_key(node) || apart.contains(node);
+    let is_peer = |node: &NodeId| {
+        control_plane.contains(node) || introduced.contains_key(node) || apart.contains(node)
+    };
     let (history, is_peer) = (&history, &is_peer);
     let asked = targets.iter().map(|(node, addresses)| async move {
         let session = dial(own, *node, addresses).await?;
@@ -95,7 +102,8 @@ pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, St
         }
     }
     group.change_standing(|now| {
-        now.introduced.retain(|node, _| survey.peers.contains_key(node) || !introduced.contains_key(node));
+        now.introduced
+            .retain(|node, _| survey.peers.contains_key(node) || !introduced.contains_key(node));
         now.was_answered = !survey.peers.is_empty() || !survey.old.is_empty();
     });
     Ok(survey)

@@ -59,7 +59,8 @@ impl Memory {
     pub(super) fn verify(signed: &SignedProgress, trust: &ClusterTrust) -> Option<Self> {
         let key = PublicKey::try_from(signed.signer.as_slice()).ok()?;
         is_control_plane(trust, &key, &signed.certificate_chain).then_some(())?;
-        identity::verify(&key, &[LABEL, &signed.record].concat(), &signed.signature).then_some(())?;
+        identity::verify(&key, &[LABEL, &signed.record].concat(), &signed.signature)
+            .then_some(())?;
         decode(&signed.record, "record of progress").ok()
     }
 

@@ -1,6 +1,8 @@
 //! The files of this node: its paths, state directory, identity, membership and hooks.
 
+pub(crate) mod chosen_name;
 pub mod convert;
+pub(crate) mod home;
 pub mod hooks;
 pub mod identity;
 pub mod kept_settings;

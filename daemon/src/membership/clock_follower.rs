@@ -159,7 +159,11 @@ impl ClockFollower {
             return None;
         }
         let sent = Instant::now();
-        let reply = session.client().renew(RenewRequest { clock_only: true }).await.ok()?;
+        let reply = session
+            .client()
+            .renew(RenewRequest { clock_only: true, ..RenewRequest::default() })
+            .await
+            .ok()?;
         // As in NTP: assumes that the reply was made in the middle of the round trip.
         let uncertainty = sent.elapsed() / 2;
         Some(Reading { clock: reply.into_inner().clock?, at: sent + uncertainty, uncertainty })

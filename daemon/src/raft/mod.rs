@@ -22,6 +22,7 @@ mod lease;
 mod lease_table;
 mod membership;
 mod network;
+mod participation;
 mod pre_vote;
 mod quorum;
 mod quorum_watch;

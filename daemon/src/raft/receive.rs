@@ -43,7 +43,9 @@ impl RaftGroup {
     pub(crate) async fn receive_vote_request(&self, message: &[u8]) -> Result<Vec<u8>, Status> {
         let VoteMessage { vote, last_log_id } = decode(message, "vote request")?;
         if !self.votes_with(&vote.leader_id().node_id) {
-            return Err(Status::unavailable("it has yet to settle its history with this candidate's"));
+            return Err(Status::unavailable(
+                "it has yet to settle its history with this candidate's",
+            ));
         }
         let start = Instant::now();
         let expired_vote = self.raft.with_raft_state(|state| {

@@ -140,8 +140,13 @@ pub async fn start(start: RaftStartOptions, endpoint: Endpoint) -> Result<RaftTa
     let scrubber = Arc::new(StoreScrubber::new(path, identity, &log, &machine));
     let log_reader = log.reader();
     let (leadership, leadership_reader) = watch::channel(Leadership::default());
-    let network =
-        Network::new(endpoint.clone(), &log, log_reader.clone(), state.clone(), leadership_reader.clone());
+    let network = Network::new(
+        endpoint.clone(),
+        &log,
+        log_reader.clone(),
+        state.clone(),
+        leadership_reader.clone(),
+    );
     let acknowledgements = network.acknowledgements();
     let raft = Raft::new(me, Arc::new(config), network.clone(), log, machine)
         .await

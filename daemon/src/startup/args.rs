@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use muster_state::feature_level::SUPPORTED;
 use muster_types::{NodeName, Subnet};
 
-use super::identity_command::IdentityCommand;
+use super::identity_args::IdentityCommand;
 use crate::pki::operator_reset::Reset;
 use crate::process::version::VERSION;
 

@@ -1,15 +1,15 @@
 //! `musterd identity`: the operator's decision about a machine that [`super::own_machine`] holds.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use clap::{Args as ClapArgs, Subcommand};
 use muster_pki::Zeroizing;
 use muster_pki::token::Token;
-use muster_types::{NodeName, Role};
+use muster_types::Role;
 
 use super::args::{Args, STDIN};
+use super::identity_args::{IdentityCommand, NewIdentity};
 use super::prepare::{self, ConfigFile, load_membership};
 use crate::config::worker_file;
 use crate::machine::home::{self, Hardware, HomeMachine};
@@ -25,31 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Bytes of a file with a token.
 const MAX_TOKEN_FILE: u64 = 1024;
-
-#[derive(Debug, Clone, Subcommand)]
-pub enum IdentityCommand {
-    /// Let the node start on this machine, after a new mainboard or a move of its disk
-    ///
-    /// It still does not start while another machine runs as this node.
-    Keep,
-    New(NewIdentity),
-}
-
-/// Make a clone a new machine: erase the original's keys, data and pods from it, and join again
-///
-/// The original is not changed. The clone founds no cluster.
-#[derive(Debug, Clone, ClapArgs)]
-pub struct NewIdentity {
-    /// Name of the new node [default: the host name; if that is the original's, with four more digits]
-    #[arg(long, value_name = "NAME")]
-    name: Option<NodeName>,
-    /// Join as a worker with the token in this file, or - for standard input; rewrites node.yaml
-    #[arg(long, value_name = "FILE")]
-    token_file: Option<PathBuf>,
-    /// Erase a member's data although no other machine was seen to run as that member
-    #[arg(long)]
-    yes: bool,
-}
 
 /// What the command finds.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,7 @@
 //! The start of a node: its arguments, checks and ports.
 
 pub mod args;
+pub mod identity_args;
 pub mod identity_command;
 pub mod migration;
 pub mod own_machine;

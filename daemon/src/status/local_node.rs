@@ -11,8 +11,8 @@ use muster_units::logs::ProcessLog;
 use muster_units::units::UnitName;
 use tokio::sync::watch;
 
-use super::instances::{CallerInstances, new_presence};
 use super::history::SharedHistoryNotes;
+use super::instances::{CallerInstances, new_presence};
 use super::readiness::{RaftReadiness, ReadinessInputs, waiting_for};
 use super::unit_orders::UnitOrders;
 use super::{NodeStatus, StatusReader};

@@ -47,6 +47,7 @@ impl ClusterState {
         // A demotion deletes it, so it counts only where there are no eras.
         let checkpoint = LogIndex(mark.checkpoint_index);
         let went_back = self.checkpoints.reported_index(node) < checkpoint;
-        (went_back && mark.era_index == 0 && self.require_control_plane(node).is_ok()).then_some(checkpoint)
+        (went_back && mark.era_index == 0 && self.require_control_plane(node).is_ok())
+            .then_some(checkpoint)
     }
 }

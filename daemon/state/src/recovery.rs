@@ -87,8 +87,7 @@ pub fn decide_recovery(
     let timeline = state.next_timeline(heard.unwrap_or_default());
     let survivors: BTreeSet<_> = survivors.keys().copied().collect();
     let lost = state.control_plane_ids().difference(&survivors).copied().collect();
-    let command =
-        RecoverCluster { timeline, survivors, lost, etcd_source, by };
+    let command = RecoverCluster { timeline, survivors, lost, etcd_source, by };
     state.check_recover(&command)?;
     Ok(Some(RecoveryPlan { command, raft_source }))
 }

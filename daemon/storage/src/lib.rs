@@ -37,8 +37,8 @@ use tokio::sync::watch;
 
 pub use durable_index::DurableIndexWatch;
 pub use engine::{
-    DirectoryError, DiskStall, FORMAT, KeyValue, KeyValueStore, MAX_VALUE, OpenError, SET_ASIDE, SLED,
-    StorageEngine, StoreChange, StoreIdentity, StoreTable, StoreWriter,
+    DirectoryError, DiskStall, FORMAT, KeyValue, KeyValueStore, MAX_VALUE, OpenError, SET_ASIDE,
+    SLED, StorageEngine, StoreChange, StoreIdentity, StoreTable, StoreWriter,
 };
 pub use error::{REINITIALISE, StoreError};
 pub use log::{LogReader, LogStore, MAX_ENTRY};

@@ -121,8 +121,10 @@ async fn until_conflict(lab: &Lab, at: usize) {
 
 /// Waits until a node has rejected another one, or was rejected by it.
 async fn until_apart(lab: &Lab, at: usize) {
-    until("the node notices the other history", async || lab.group(at).conflicting_peers().pop_first())
-        .await;
+    until("the node notices the other history", async || {
+        lab.group(at).conflicting_peers().pop_first()
+    })
+    .await;
 }
 
 /// `first` has rejected the leader `newer`. Starts `second`: the two keep their history, and go on.

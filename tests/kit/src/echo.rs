@@ -15,7 +15,8 @@ use muster_messages::node::{
     LeaseAddressReply, LeaseAddressRequest, PodChanges, PreVoteReply, ProbeMachineReply,
     ProbeMachineRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
     ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest, WatchRequest,
+    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest,
+    WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;

@@ -97,7 +97,8 @@ impl OperatorContext {
         let state = self.group.state();
         let mut nodes = Vec::new();
         for name in &plan.giving_up {
-            let unknown = |_| refusal(&format!("this node does not know {name}; ask it with --endpoint"));
+            let unknown =
+                |_| refusal(&format!("this node does not know {name}; ask it with --endpoint"));
             nodes.push(state.find(name).map_err(unknown)?.id);
         }
         // This node restarts when it gets the order.

@@ -9,9 +9,9 @@ use muster_messages::node::{TakeOverReply, TakeOverRequest};
 use muster_messages::{OperatorMethod, operator as wire};
 use muster_state::rollout::RolloutPhase;
 use muster_state::{ClusterState, Command, Member, RecoveryPlan, SurvivingNode, decide_recovery};
-use muster_types::{NodeId, Timeline};
 use muster_types::address::address_strings;
 use muster_types::wire::SILENT_NODE_METADATA;
+use muster_types::{NodeId, Timeline};
 use tonic::Status;
 
 use super::OperatorContext;
@@ -78,8 +78,13 @@ impl OperatorContext {
             None => drop(self.operations.propose(Command::Recover(plan.command)).await?),
             Some((node, SurvivingNode { raft, .. })) => {
                 let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index.0);
-                let request =
-                    TakeOverRequest { command: encode(&plan.command), term, leader, index, gives_up: false };
+                let request = TakeOverRequest {
+                    command: encode(&plan.command),
+                    term,
+                    leader,
+                    index,
+                    gives_up: false,
+                };
                 let call = OperatorMethod::Recover;
                 let TakeOverReply {} = self
                     .operations
@@ -97,7 +102,8 @@ impl OperatorContext {
         let survivors = survivors.filter_map(|(member, node)| Some((member.id, survivor(node)?)));
         let survivors = survivors.collect();
         // A recovery would have one side continue, with the nodes of the other one.
-        let answers = |name: &str| nodes.iter().any(|node| node.name == name && node.raft.is_some());
+        let answers =
+            |name: &str| nodes.iter().any(|node| node.name == name && node.raft.is_some());
         let mut forks = nodes.iter().flat_map(|node| &node.history).flat_map(|it| &it.forks);
         if forks.any(|fork| answers(&fork.node)) {
             return Ok(Inventory { plan: None, state, nodes, survivors });

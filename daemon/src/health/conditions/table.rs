@@ -13,8 +13,8 @@ use crate::health::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::{HealthInputs, InputCost};
 use crate::health::{
-    addons, charts, checks, etcd, rollouts, secrets, self_management, time_sources, traffic,
-    warnings,
+    addons, charts, checks, etcd, history, rollouts, secrets, self_management, time_sources,
+    traffic, warnings,
 };
 
 /// The effect of a finding on `musterctl health`.
@@ -58,6 +58,15 @@ pub(super) const CONDITIONS: &[Condition] = &[
         reads: &[Answers],
         next: "status",
         rule: etcd::quorum,
+    },
+    Condition {
+        id: "history",
+        name: "the cluster has one history",
+        severity: Failure,
+        scope: Always,
+        reads: &[ControlPlane],
+        next: "recover",
+        rule: history::findings,
     },
     Condition {
         id: "raft-quorum",
@@ -120,7 +129,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
         scope: Always,
         reads: &[Nodes],
         next: "members",
-        rule: |of| found(checks::copied_identities(of.state, &of.nodes)),
+        rule: |of| found(crate::health::copies::findings(of.state, &of.nodes)),
     },
     Condition {
         id: "members-ready",

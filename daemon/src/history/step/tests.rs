@@ -75,7 +75,11 @@ fn only_a_peer_that_remembers_more_shows_a_restored_disk() {
     assert_eq!(step(sound(20, 20), &with(20)), Step::TakePart, "it has only been off");
     assert_eq!(step(sound(20, 20), &with(21)), Step::GoBack);
     let grown = |facts: &mut Facts| facts.reached = LogIndex(21);
-    assert_eq!(decide(1, sound(20, 20), &with(21), grown), Step::TakePart, "it has gone on meanwhile");
+    assert_eq!(
+        decide(1, sound(20, 20), &with(21), grown),
+        Step::TakePart,
+        "it has gone on meanwhile"
+    );
     let promoted = |facts: &mut Facts| facts.promoted.index = LogIndex(25);
     assert_eq!(decide(1, sound(0, 0), &with(21), promoted), Step::TakePart, "a former log");
 }
@@ -112,6 +116,17 @@ fn a_lost_history_stops_etcd_only_if_all_answer_and_the_next_timeline_is_above_i
     let Step::Recover(recover) = decide(1, gone(21, 20), &all(gone), lost) else { panic!() };
     assert_eq!((recover.timeline, recover.etcd_source), (Timeline(5), Some(id(3))));
     assert_eq!(cluster().check_recover(&recover), Ok(()));
+}
+
+#[test]
+fn a_node_that_was_demoted_after_all_images_has_no_log_to_wait_for() {
+    let with = |memory: Memory| {
+        let workers = Box::leak(Box::new(BTreeMap::from([(id(3), Some(memory))])));
+        decide(1, gone(21, 20), &[(2, peer(gone(20, 20)))], |facts| facts.workers = workers)
+    };
+    assert!(matches!(with(remembers(30)), Step::Recover(_)));
+    let successor = Memory { stored: [(id(4), LogIndex(30))].into(), ..Memory::default() };
+    assert_eq!(with(successor), Step::Wait, "its successor is silent");
 }
 
 proptest! {

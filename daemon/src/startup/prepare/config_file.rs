@@ -121,6 +121,11 @@ impl ConfigFile {
         FatalError::Config { path: self.path.clone(), source }
     }
 
+    /// Returns true if a machine that is no member can start with it.
+    pub(crate) fn has_token(&self) -> bool {
+        self.strict().is_ok()
+    }
+
     /// Returns true if a worker has deleted secrets from it.
     pub(super) fn is_scrubbed(&self) -> bool {
         muster_config::is_scrubbed(&self.text)

@@ -22,7 +22,7 @@ fn kind(number: u8, message: &impl prost::Message) -> Vec<u8> {
 fn hello() {
     let me = WireCandidate {
         permit: None,
-        standing: None,
+        standing: 0,
         name: "cp-1".to_owned(),
         role: muster_messages::hello::NodeRole::ControlPlane.into(),
         addresses: vec!["192.0.2.1:50000".to_owned(), "[fd00::1]:50000".to_owned()],

@@ -13,7 +13,7 @@ pub mod validate;
 
 use muster_messages::hello::{
     AnchorReply, AnchorRequest, BirthMessage, ClockSample, GreetReply, GreetRequest, JoinReply,
-    JoinRequest, ProveReply, RenewReply,
+    JoinRequest, ProveReply, RenewReply, TwinQuery, TwinReport,
 };
 use muster_pki::proof::ProofTranscript;
 use muster_pki::token::{TokenId, TokenVerifier};
@@ -34,7 +34,7 @@ pub struct AuthenticatedPeer {
 }
 
 /// Handler of the hello protocol. Unauthenticated peers reach only [`HelloHandler::renew`],
-/// [`HelloHandler::clock`] and what checks their proof.
+/// [`HelloHandler::clock`], [`HelloHandler::compare_history`], [`HelloHandler::twins`] and what checks their proof.
 #[tonic::async_trait]
 pub trait HelloHandler: Send + Sync + 'static {
     /// Returns the verifier of this token's proofs by this peer; `None` if the peer may not use the
@@ -111,6 +111,25 @@ pub trait HelloHandler: Send + Sync + 'static {
     /// Returns this node's clock to a member, authenticated by its key alone.
     fn clock(&self, _caller: &RpcCaller) -> Option<ClockSample> {
         None
+    }
+
+    /// Answers a member, authenticated by its key alone, about other machines with that key.
+    async fn twins(&self, _caller: &RpcCaller, _query: TwinQuery) -> Option<TwinReport> {
+        None
+    }
+
+    /// Answers the report of a control-plane node, authenticated by its key or its certificate. Both are encoded.
+    async fn compare_history(
+        &self,
+        _caller: &RpcCaller,
+        _report: &[u8],
+    ) -> Result<Vec<u8>, Status> {
+        Ok(Vec::new())
+    }
+
+    /// Records why a member stops itself. It is authenticated by its key alone: its certificate may be the cause.
+    async fn record_stop(&self, _caller: &RpcCaller, _reason: &str) -> Result<(), Status> {
+        Err(Status::permission_denied(""))
     }
 
     /// Returns the anchor for an operator to pin.

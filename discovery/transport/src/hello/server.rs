@@ -165,6 +165,18 @@ impl Hello for AuthenticatingHelloServer {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         let caller = RpcCaller::of(&request)?.clone();
+        if let Some(query) = request.get_ref().twins {
+            let twins = self.handler.twins(&caller, query).await;
+            return Ok(Response::new(RenewReply { twins, ..RenewReply::default() }));
+        }
+        if !request.get_ref().history.is_empty() {
+            let history = self.handler.compare_history(&caller, &request.get_ref().history).await?;
+            return Ok(Response::new(RenewReply { history, ..RenewReply::default() }));
+        }
+        if !request.get_ref().stop_reason.is_empty() {
+            self.handler.record_stop(&caller, &request.get_ref().stop_reason).await?;
+            return Ok(Response::new(RenewReply::default()));
+        }
         if request.get_ref().clock_only {
             let clock = self.handler.clock(&caller);
             return Ok(Response::new(RenewReply { clock, ..RenewReply::default() }));

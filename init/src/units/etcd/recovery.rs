@@ -118,7 +118,10 @@ pub(super) fn run(
 
 /// Returns the microseconds since 1970. A restored disk may lack an earlier raise, and no etcd writes that fast.
 fn clock_revision() -> i64 {
-    #[expect(clippy::disallowed_methods, reason = "a start check runs long after its spec was made")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a start check runs long after its spec was made"
+    )]
     let now = SystemTime::now();
     UnixMillis::from(now).as_millis().saturating_mul(1_000)
 }

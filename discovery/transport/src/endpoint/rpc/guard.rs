@@ -16,7 +16,7 @@ use crate::endpoint::tls::trust::ClusterTrust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
-const WORKER_CALLS: [&str; 12] = [
+const WORKER_CALLS: [&str; 13] = [
     "/muster.node.v1.Node/Report",
     "/muster.node.v1.Node/Watch",
     "/muster.node.v1.Node/FetchConfig",
@@ -29,6 +29,7 @@ const WORKER_CALLS: [&str; 12] = [
     "/muster.node.v1.Node/JoinKubernetes",
     "/muster.node.v1.Node/WatchPods",
     "/muster.node.v1.Node/RecordEvent",
+    "/muster.node.v1.Node/Witness",
 ];
 
 /// Largest request of a worker, in bytes. A report is far smaller, and a worker may have hundreds
