@@ -15,8 +15,8 @@ use muster_messages::node::{
     DescribeReleaseRequest, DisruptRequest, FetchAuditRequest, FetchConfigRequest,
     FetchReleaseChunkRequest, ForwardRequest, HistoryMark, JoinKubernetesRequest,
     LeaseAddressRequest, ProbeMachineRequest, ProposeRequest, RaftMessage, ReadIndexRequest,
-    RecordEventRequest, ReportRequest, RequestSlotRequest, SnapshotChunk, WatchPodsRequest,
-    WatchRequest,
+    RecordEventRequest, ReportRequest, RequestSlotRequest, SignedProgress, SnapshotChunk,
+    WatchPodsRequest, WatchRequest,
 };
 use muster_pki::CertificateDer;
 use muster_pki::authority::Authority;
@@ -61,6 +61,7 @@ const NODE: &[(&str, bool)] = &[
     ("JoinKubernetes", true),
     ("WatchPods", true),
     ("RecordEvent", true),
+    ("Witness", true),
 ];
 
 /// Calls of `muster.hello.v1.Hello`, and whether they are answered before the proof.
@@ -168,6 +169,7 @@ macro_rules! call_node {
             "RecordEvent" => {
                 client.record_event(within(LIMIT, RecordEventRequest::default())).await.map(drop)
             }
+            "Witness" => client.witness(within(LIMIT, SignedProgress::default())).await.map(drop),
             "CheckProof" => {
                 client.check_proof(within(LIMIT, CheckProofRequest::default())).await.map(drop)
             }

@@ -47,7 +47,10 @@ fn the_view_of_members_holds_what_they_need_and_no_secret() {
 
 #[test]
 fn the_view_before_founding_is_empty() {
-    assert_eq!(view::cluster_view(&ClusterState::default()), <_>::default());
+    let mut shown = view::cluster_view(&ClusterState::default());
+    assert_eq!(shown.standing(), muster_messages::hello::ClusterStanding::Unclaimed);
+    shown.standing = 0;
+    assert_eq!(shown, <_>::default());
 }
 
 #[test]
