@@ -35,6 +35,14 @@ impl DeferredAudit {
         Self { directory: path.join("deferred-audit"), added: Arc::default() }
     }
 
+    /// Returns true while an entry waits for a quorum.
+    pub(crate) async fn has_entries(&self) -> io::Result<bool> {
+        match tokio::fs::read_dir(&self.directory).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            entries => Ok(entries?.next_entry().await?.is_some()),
+        }
+    }
+
     /// Writes an entry durably.
     pub(crate) async fn record(&self, record: RecordAudit) -> io::Result<()> {
         let this = self.clone();

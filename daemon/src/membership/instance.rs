@@ -42,7 +42,7 @@ async fn wait_for_twin(node: &LocalNode, me: NodeId, former: &[SocketAddr]) -> T
         if !suspects.is_empty()
             && let Some(twin) =
                 (TwinSearch { endpoint, directory, me, instance }).find(&suspects).await
-            && twin.outranks(&node.presence)
+            && twin.outranks(&node.presence, node.role)
         {
             return twin;
         }

@@ -43,9 +43,12 @@ impl Twin {
         !(role == Role::Worker && is_at_home && is_replacement)
     }
 
-    /// Returns true if a running instance must leave the identity to this twin. Both come to the same result.
-    pub(crate) fn outranks(&self, own: &Presence) -> bool {
-        let rank = |one: &Presence| (!one.is_at_home, one.started_ms, one.instance);
+    /// Returns true if a running instance must leave the identity to this twin. Both come to the same result. Of a
+    /// control-plane node the earlier one stays, wherever it runs: it has the newer data.
+    pub(crate) fn outranks(&self, own: &Presence, role: Role) -> bool {
+        let rank = |one: &Presence| {
+            (role == Role::Worker && !one.is_at_home, one.started_ms, one.instance)
+        };
         self.presence.is_some_and(|twin| rank(&twin) < rank(own))
     }
 }
@@ -212,11 +215,13 @@ mod tests {
         for (at, better) in all.iter().enumerate() {
             for worse in &all[at + 1..] {
                 assert!(
-                    twin(Some(*better)).outranks(worse) && !twin(Some(*worse)).outranks(better)
+                    twin(Some(*better)).outranks(worse, Role::Worker)
+                        && !twin(Some(*worse)).outranks(better, Role::Worker)
                 );
             }
         }
-        assert!(!twin(None).outranks(&all[3]), "an older version may be the copy");
+        assert!(!twin(None).outranks(&all[3], Role::Worker), "an older version may be the copy");
+        assert!(!twin(Some(all[0])).outranks(&all[3], Role::ControlPlane), "its disk is older");
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
+use crate::audit::deferred::DeferredAudit;
 use crate::controller::{Controller, UNTIL_CHANGED};
 use crate::etcd::workloads;
 use crate::membership::claim::claim;
@@ -180,6 +181,11 @@ impl<E: Envoy> GivingWay<E> {
     }
 
     async fn reason_to_stay(&self, state: &ClusterState) -> anyhow::Result<Option<String>> {
+        if DeferredAudit::in_state_dir(&self.node.paths.state_dir).has_entries().await? {
+            anyhow::bail!(
+                "the claim of an operator who has called without a quorum is not recorded yet"
+            );
+        }
         // Such a cluster is old, and has got its first feature level only now.
         if tokio::fs::try_exists(self.node.paths.state_dir.join(muster_migrate::BACKUP)).await? {
             return Ok(Some("it was migrated from an early version".to_owned()));

@@ -25,7 +25,7 @@ pub struct NewIdentity {
     /// Join as a worker with the token in this file, or - for standard input; rewrites node.yaml
     #[arg(long, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
-    /// Erase a member's data although no other machine was seen to run as that member
+    /// Erase the data of a control-plane node, or of a member that no other machine was seen to run as
     #[arg(long)]
     pub(super) yes: bool,
 }

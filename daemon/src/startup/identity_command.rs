@@ -54,6 +54,10 @@ impl Situation {
                 "no other machine was seen to run as this member, so this may be the only copy of its data; after \
                  a new mainboard, run `musterd identity keep`; on a clone, repeat this with --yes",
             ),
+            (Some(Hold::HasTwin), Some(Role::ControlPlane)) => Some(
+                "this machine may have the newest or the only data of the control plane; check with `musterctl \
+                 health` that the other machine serves them, and repeat this with --yes",
+            ),
             _ => None,
         }
     }
@@ -188,7 +192,8 @@ mod tests {
     fn data_that_may_be_the_only_copy_is_erased_only_with_yes_and_never_under_a_running_node() {
         let (worker, voter) = (Some(Role::Worker), Some(Role::ControlPlane));
         let cases = [
-            (voter, Some(Hold::HasTwin), true, [true, true]),
+            (voter, Some(Hold::HasTwin), true, [false, true]),
+            (worker, Some(Hold::HasTwin), true, [true, true]),
             (worker, Some(Hold::OtherHardware), true, [true, true]),
             (None, None, false, [true, true]),
             (voter, Some(Hold::OtherHardware), true, [false, true]),

@@ -30,7 +30,10 @@ pub async fn confirm(prepared: &PreparedNode) -> Result<bool, FatalError> {
     let PreparedNode { config, state, membership, promises, addresses, .. } = prepared;
     let is_bound = membership.is_some() || !promises.record.is_uncommitted();
     let machine = HomeMachine::observe(config.name.as_str(), addresses.first.local);
-    let (record, is_held) = match machine.judge(HomeMachine::load(state.path()), is_bound) {
+    let recorded = HomeMachine::load(state.path());
+    // Without a record every machine would take itself for the original.
+    let had_record = recorded.is_some();
+    let (record, is_held) = match machine.judge(recorded, is_bound) {
         HomeVerdict::Template => return Err(new_identity::order_for_template(state.path())),
         HomeVerdict::Own(record) => (record, false),
         HomeVerdict::Held(record) => (record, true),
@@ -48,7 +51,7 @@ pub async fn confirm(prepared: &PreparedNode) -> Result<bool, FatalError> {
     let search = TwinSearch { endpoint: &endpoint, directory: &directory, me, instance };
     let mut twin = record.twin;
     if !is_held {
-        let is_at_home = record.is_at_home(addresses.first.local);
+        let is_at_home = had_record && record.is_at_home(addresses.first.local);
         let found = search.before_start(&addresses.first.announced).await;
         let Some(found) = found.filter(|twin| twin.stops_start(config.role, is_at_home)) else {
             return Ok(true);

@@ -173,7 +173,7 @@ fn check_control_plane_clone(voters: u8) {
         identity(&cluster, "worker-1", &cluster.config, &["keep"])?.success()?;
         stays_held(&cluster, "worker-1")?;
         eventually("a new machine", || {
-            identity(&cluster, "worker-1", &cluster.config, &["new"])?.success()
+            identity(&cluster, "worker-1", &cluster.config, &["new", "--yes"])?.success()
         })?;
         until_count(&cluster, names.len() + 1)?;
         until_at(&cluster, "worker-1", "worker-1")?;
