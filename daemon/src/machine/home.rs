@@ -78,7 +78,8 @@ impl HomeMachine {
     pub(crate) fn load(state_dir: &Path) -> Option<Self> {
         let read = fs::read(path(state_dir)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.inspect_err(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
+            // The check of the state directory reports one that is a file.
+            if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) {
                 warn!(
                     error = chain(error),
                     "cannot read machine.json; this machine takes its place"
