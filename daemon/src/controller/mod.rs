@@ -10,6 +10,7 @@ use muster_types::backoff::Backoff;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::rounds::Report as RoundReport;
 use crate::process::tasks::CriticalTasks;
 use crate::raft::RaftGroup;
 use crate::status::StatusReader;

@@ -42,7 +42,7 @@ pub(super) async fn run<C: Controller>(
 }
 
 /// Logs and publishes the results of a controller, for as long as the controller lives.
-struct Report<'a> {
+pub(crate) struct Report<'a> {
     name: &'static str,
     statuses: &'a ControllerStatuses,
     /// Failed rounds since the last success.
@@ -52,12 +52,12 @@ struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
-    fn begin(name: &'static str, statuses: &'a ControllerStatuses) -> Self {
+    pub(crate) fn begin(name: &'static str, statuses: &'a ControllerStatuses) -> Self {
         statuses.update(name, |status| status.is_running = true);
         Self { name, statuses, failures: 0, next_warning: Instant::now() }
     }
 
-    fn success(&mut self) {
+    pub(crate) fn success(&mut self) {
         if self.failures > 0 {
             info!(controller = self.name, failures = self.failures, "a controller works again");
             self.failures = 0;
@@ -66,7 +66,7 @@ impl<'a> Report<'a> {
     }
 
     /// Returns the number of rounds that have failed directly before this one.
-    fn failure(&mut self, error: &anyhow::Error) -> u32 {
+    pub(crate) fn failure(&mut self, error: &anyhow::Error) -> u32 {
         let error = sanitize(&format!("{error:#}"));
         let now = Instant::now();
         let earlier_failures = self.failures;

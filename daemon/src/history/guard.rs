@@ -11,7 +11,6 @@ use muster_state::command::{RecordEvent, RecoverCluster};
 use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{ClusterState, Command, ObservedEvent, RolesVersion};
 use muster_types::backoff::Backoff;
-use muster_types::error::chain;
 use muster_types::{NodeId, Timeline};
 use muster_units::units::UnitPhase;
 use muster_units::units::etcd::{NAME, has_lost_entries};
@@ -23,6 +22,7 @@ use super::marker::WentBack;
 use super::step::{Changes, Facts, Peer, Position, Step, is_replaced_by, next_step};
 use super::survey::{self, Survey};
 use super::{set_aside, stamp};
+use crate::controller::RoundReport;
 use crate::machine::state_dir::StateDir;
 use crate::process::tick::next_tick;
 use crate::raft::{RaftGroup, RaftPart};
@@ -75,25 +75,33 @@ impl HistoryGuard {
 
     /// Returns once this node has given up its data, and `musterd` must restart.
     pub(crate) async fn run(self) {
-        let stamps = stamp::run(self.group.clone(), self.own.paths.state_dir.clone());
+        let statuses = self.own.status.get(|node| node.controllers.clone());
+        let state_dir = self.own.paths.state_dir.clone();
+        let stamps =
+            stamp::run(self.group.clone(), state_dir, RoundReport::begin("stamp", &statuses));
         tokio::select! {
-            () = Box::pin(self.compare_when_needed()) => {}
+            () = Box::pin(self.compare_when_needed(RoundReport::begin("history", &statuses))) => {}
             () = Box::pin(stamps) => {}
         }
     }
 
-    async fn compare_when_needed(mut self) {
+    async fn compare_when_needed(mut self, mut report: RoundReport<'_>) {
         let (mut findings, mut repeats) = (Findings::default(), 0);
         loop {
             let before = findings.last.clone();
-            if let Err(error) = Box::pin(self.compare(&mut findings)).await {
-                warn!(error = chain(&*error), "cannot settle this node's history yet");
-            } else if matches!(findings.last, Some((Step::GiveUp(_), _))) {
-                return;
+            let compared = Box::pin(self.compare(&mut findings)).await;
+            match &compared {
+                Ok(()) if matches!(findings.last, Some((Step::GiveUp(_), _))) => return,
+                Ok(()) => report.success(),
+                Err(error) => drop(report.failure(error)),
             }
-            self.group.change_standing(|standing| standing.surveys += 1);
+            self.group.change_standing(|standing| {
+                standing.surveys += 1;
+                standing.was_answered &= compared.is_ok();
+            });
             repeats = if findings.last == before { repeats + 1 } else { 0 };
-            let is_open = self.group.standing().borrow().holds_etcd
+            let is_open = compared.is_err()
+                || self.group.standing().borrow().holds_etcd
                 || self.own.history.lock().status.is_some();
             let next = async {
                 sleep(PAUSE.delay(repeats)).await;

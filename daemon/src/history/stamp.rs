@@ -7,11 +7,11 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use muster_files::PRIVATE_MODE;
-use muster_types::error::chain;
 use tokio::task::spawn_blocking;
-use tracing::debug;
 
+use crate::controller::RoundReport;
 use crate::machine::state_dir::StateDir;
 use crate::process::tick::next_tick;
 use crate::raft::RaftGroup;
@@ -50,7 +50,7 @@ pub(super) fn raise(state_dir: &Path) -> io::Result<()> {
 }
 
 /// Raises the number after writes to etcd. Never returns.
-pub(super) async fn run(group: RaftGroup, state_dir: PathBuf) {
+pub(super) async fn run(group: RaftGroup, state_dir: PathBuf, mut report: RoundReport<'_>) {
     let mut stamped = None;
     loop {
         next_tick(INTERVAL).await;
@@ -59,10 +59,13 @@ pub(super) async fn run(group: RaftGroup, state_dir: PathBuf) {
             continue;
         }
         let state_dir = state_dir.clone();
-        // Raft and etcd report a disk that takes no write.
-        match spawn_blocking(move || raise(&state_dir)).await.map_err(io::Error::from).flatten() {
-            Ok(()) => stamped = revision,
-            Err(error) => debug!(error = chain(&error), "cannot raise the stamp"),
+        let raised = spawn_blocking(move || raise(&state_dir)).await.map_err(io::Error::from);
+        match raised.flatten().context("cannot write the file `stamp`") {
+            Ok(()) => {
+                stamped = revision;
+                report.success();
+            }
+            Err(error) => drop(report.failure(&error)),
         }
     }
 }

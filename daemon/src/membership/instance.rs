@@ -33,6 +33,7 @@ async fn wait_for_twin(node: &LocalNode, me: NodeId, former: &[SocketAddr]) -> T
         let witnesses = twins::witnesses(&trust.directory, me);
         // The only control-plane node has no witness.
         let mut suspects = if witnesses.is_empty() { former.to_vec() } else { Vec::new() };
+        suspects.extend(node.calling_twin.send_replace(None));
         let request = ReportRequest { instance, received, ..ReportRequest::default() };
         if let Some(reply) = send_report(&node.endpoint, witnesses, request).await {
             received = reply.number;

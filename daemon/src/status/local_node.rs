@@ -44,6 +44,8 @@ pub struct LocalNode {
     pub presence: Presence,
     /// Instances of members that called this node.
     pub instances: CallerInstances,
+    /// The address from which another machine with this node's key has called it last.
+    pub calling_twin: watch::Sender<Option<std::net::SocketAddr>>,
     pub history: SharedHistoryNotes,
     /// The machine's settings in the `node.yaml` that this node has started with.
     pub own_host: HostConfig,
@@ -75,6 +77,7 @@ impl LocalNode {
             logs: Mutex::default(),
             presence: new_presence(),
             instances: CallerInstances::default(),
+            calling_twin: watch::Sender::default(),
             history: SharedHistoryNotes::default(),
             own_host: HostConfig::default(),
             blanks: Vec::new(),

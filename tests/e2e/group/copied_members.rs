@@ -195,6 +195,26 @@ fn the_clone_of_the_only_control_plane_node_starts_no_second_cluster() {
     check_control_plane_clone(1);
 }
 
+/// The bug: the only control-plane node has no witness, so both machines served.
+#[test]
+fn the_former_machine_of_the_only_control_plane_node_gives_way_to_its_replacement() {
+    scenario("replaced-control-plane", |lab| {
+        let mut cluster = start(lab, &ClusterPlan::of(1).workers(1), &["cp-1"])?;
+        cluster.clone_image(&cluster.take_image("cp-1")?, "worker-1")?;
+        cluster.kill("cp-1")?;
+        let runs_etcd = |cluster: &LabCluster, machine: &str| {
+            let ports = cluster.node(machine).host.script("ss -Hltn")?;
+            ensure!(ports.contains(":2379"), "{machine} runs no etcd: {ports}");
+            Ok(())
+        };
+        cluster.start("worker-1")?;
+        eventually("the replacement's etcd", || runs_etcd(&cluster, "worker-1"))?;
+        cluster.start("cp-1")?;
+        eventually("the former machine to wait", || stays_held(&cluster, "cp-1"))?;
+        runs_etcd(&cluster, "worker-1")
+    });
+}
+
 #[test]
 fn a_clone_on_other_hardware_waits_while_the_original_is_off() {
     scenario("cloned-other-hardware", |lab| {

@@ -18,7 +18,11 @@ pub(super) async fn answer(
     query: TwinQuery,
 ) -> Option<TwinReport> {
     let member = caller.node_id;
-    let addresses = node.trust.borrow().directory.get(&member)?.addresses.clone();
+    let entry = std::sync::Arc::clone(node.trust.borrow().directory.get(&member)?);
+    let addresses = entry.addresses.clone();
+    if entry.name == node.name && !query.is_held {
+        node.calling_twin.send_replace(Some(caller.remote));
+    }
     if query.is_held {
         // It calls from another port than a running node does.
         let port = addresses.first().map_or(DEFAULT_PORT, SocketAddr::port);
