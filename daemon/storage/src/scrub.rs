@@ -15,7 +15,7 @@ use rustix::fs::{Advice, fadvise, statvfs};
 use rustix::io::Errno;
 
 use crate::engine::copy::{copy_files, files_in};
-use crate::engine::{DirectoryError, OpenError, SLED_FOR_COPY, StoreIdentity, directory};
+use crate::engine::{DirectoryError, OpenError, SLED, StoreIdentity, directory};
 use crate::error::{REINITIALISE, StoreError, io_error};
 use crate::log::LogStore;
 use crate::machine::StateMachine;
@@ -50,7 +50,7 @@ pub struct StoreScrubber {
 }
 
 impl StoreScrubber {
-    /// Creates the scrubber of the store that was opened in `dir` with [`SLED`](crate::SLED).
+    /// Creates the scrubber of the store that was opened in `dir` with [`SLED`].
     pub fn new<C, S>(
         dir: PathBuf,
         identity: StoreIdentity,
@@ -104,7 +104,7 @@ impl StoreScrubber {
         C::D: Clone,
     {
         let opened = self.copy().map_err(OpenError::from).and_then(|copy| {
-            let files = directory::open(&copy, &self.identity, SLED_FOR_COPY)?;
+            let files = directory::open(&copy, &self.identity, SLED)?;
             LogStore::<C>::open(files, self.snapshots.durable_index(), |_| FeatureLevel::FIRST)?;
             Ok(())
         });

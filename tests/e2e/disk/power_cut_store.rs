@@ -5,6 +5,7 @@
 //! store. `MUSTER_NAMES=any` models a file system that keeps no order among names.
 
 mod rare_operations;
+mod starts;
 
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
@@ -98,6 +99,21 @@ impl Run {
         if trace.is_interrupted {
             return Ok(None);
         }
+        let mut disk = SimulatedDisk::default();
+        for event in &trace.events {
+            disk.play(event)?;
+        }
+        disk.compare(dir.path()).context("the fault model misread the victim")?;
+        Ok(Some(Self::of(engine, seed, length, trace, shared)))
+    }
+
+    fn of(
+        engine: StorageEngine,
+        seed: u64,
+        length: usize,
+        trace: SyscallTrace,
+        shared: MachineLock,
+    ) -> Self {
         let ops = script(seed, length);
         let mut contents = vec![StoreContents::default()];
         for op in &ops {
@@ -105,12 +121,7 @@ impl Run {
             next.perform(op);
             contents.push(next);
         }
-        let mut disk = SimulatedDisk::default();
-        for event in &trace.events {
-            disk.play(event)?;
-        }
-        disk.compare(dir.path()).context("the fault model misread the victim")?;
-        Ok(Some(Self { engine, seed, ops, trace, contents, _shared: shared }))
+        Self { engine, seed, ops, trace, contents, _shared: shared }
     }
 
     /// Cuts the power `cuts` times, at any event. After some of the cuts the node continues and is
@@ -147,20 +158,20 @@ impl Run {
         let trace = self.trace.mutated(mutation, is_acknowledgement);
         let points = trace.cut_points(mutation, is_acknowledgement);
         let cuts_per_point = (160 / points.len().max(1)).max(1) as u64;
-        self.check_points(SimulatedDisk::default(), &trace, points, cuts_per_point, summary).await
+        let empty = (SimulatedDisk::default(), Known::default());
+        self.check_points(empty, &trace, points, cuts_per_point, summary).await
     }
 
     /// Cuts the power before each of these events.
     async fn check_points(
         &self,
-        mut disk: SimulatedDisk,
+        (mut disk, mut known): (SimulatedDisk, Known),
         trace: &SyscallTrace,
         points: Vec<usize>,
         cuts_per_point: u64,
         summary: &mut Summary,
     ) -> Result<()> {
         let mut points = points.into_iter().peekable();
-        let mut known = Known::default();
         for (at, event) in trace.events.iter().enumerate() {
             while points.next_if_eq(&at).is_some() {
                 for fate in 0..cuts_per_point {

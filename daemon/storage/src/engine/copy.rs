@@ -1,4 +1,4 @@
-//! Copy of a store's files, for a replay or a scrub. The copy is not durable.
+//! Copy of a store's files, for a scrub. The copy is not durable.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

@@ -17,7 +17,6 @@ mod writer;
 
 pub use directory::{DirectoryError, FORMAT, OpenError, SET_ASIDE, StoreIdentity};
 pub use sled::SLED;
-pub(crate) use sled::SLED_FOR_COPY;
 pub use stall::DiskStall;
 pub use store::{KeyValue, KeyValueStore, MAX_VALUE, StorageEngine, StoreChange, StoreTable};
 pub use writer::StoreWriter;

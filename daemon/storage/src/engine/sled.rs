@@ -7,14 +7,19 @@
 //! in one sled tree, because only a batch on one tree is atomic.
 
 mod index;
+mod segment;
+mod tail;
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use muster_files::PRIVATE_MODE;
 
 use super::envelope;
 use super::store::{KeyValue, KeyValueStore, StorageEngine, StoreChange, StoreTable};
@@ -23,10 +28,6 @@ use crate::error::{StoreError, io_error};
 /// The engine that Muster uses.
 pub const SLED: StorageEngine =
     StorageEngine { name: "sled-0.34", open: |dir| Ok(Arc::new(Sled::open(dir)?)) };
-
-/// [`SLED`] for a copy that is discarded: a power cut during its open may damage it.
-pub(crate) const SLED_FOR_COPY: StorageEngine =
-    StorageEngine { name: SLED.name, open: |dir| Ok(Arc::new(Sled::open_in_place(dir)?)) };
 
 /// Size of sled's page cache in bytes; the log cache answers most reads.
 const PAGE_CACHE: u64 = 8 << 20;
@@ -44,21 +45,18 @@ struct Sled {
 impl Sled {
     fn open(dir: &Path) -> Result<Self, StoreError> {
         check_blobs(dir)?;
-        index::advance(dir, |copy| {
-            catch_panic("open", copy, || open_when_released(copy).map(drop))
-        })?;
-        Self::open_in_place(dir)
-    }
-
-    fn open_in_place(dir: &Path) -> Result<Self, StoreError> {
+        let path = dir.join("db");
+        let file = open_released(dir).map_err(io_error("open", &path))?;
+        index::remove_leftovers(dir)?;
+        // A killed process may have left writes and names that are not durable.
+        muster_files::sync_tree(dir)?;
+        tail::settle(&file, index::position(dir)?).map_err(io_error("settle the log in", &path))?;
         let (db, tree) = catch_panic("open", dir, || {
-            let db = open_when_released(dir)?;
+            let db = open_sled(dir)?;
             let tree = db.open_tree("raft")?;
             db.flush()?;
             Ok((db, tree))
         })?;
-        let path = dir.join("db");
-        let file = File::open(&path).map_err(io_error("open", &path))?;
         file.sync_all().map_err(io_error("sync", &path))?;
         muster_files::sync_tree(dir)?;
         Ok(Self { db, tree, file, dir: dir.to_owned() })
@@ -114,25 +112,26 @@ impl KeyValueStore for Sled {
     }
 }
 
-/// Opens sled. Waits for a dropped instance in this process, which sled's threads close a moment
+/// Opens or creates sled's file. Waits for a dropped instance in this process, which sled's threads close a moment
 /// later. No other process can have it open, since the directory is locked.
-fn open_when_released(dir: &Path) -> ::sled::Result<::sled::Db> {
-    let config = ::sled::Config::new().path(dir).flush_every_ms(None).cache_capacity(PAGE_CACHE);
+fn open_released(dir: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_MODE);
+    let file = options.open(dir.join("db"))?;
     let mut waited = Duration::ZERO;
-    loop {
-        match config.open() {
-            Err(::sled::Error::Io(e)) if is_locked(&e) && waited < RELEASE_TIMEOUT => {
-                std::thread::sleep(RELEASE_TIMEOUT / 1000);
-                waited += RELEASE_TIMEOUT / 1000;
-            }
-            result => return result,
+    while let Err(error) = file.try_lock() {
+        if !matches!(error, TryLockError::WouldBlock) || waited >= RELEASE_TIMEOUT {
+            return Err(error.into());
         }
+        std::thread::sleep(RELEASE_TIMEOUT / 1000);
+        waited += RELEASE_TIMEOUT / 1000;
     }
+    file.unlock()?;
+    Ok(file)
 }
 
-/// Recognises sled's error for a locked file: it wraps the `flock` error and keeps only its text.
-fn is_locked(error: &io::Error) -> bool {
-    error.to_string().starts_with("could not acquire lock")
+fn open_sled(dir: &Path) -> ::sled::Result<::sled::Db> {
+    ::sled::Config::new().path(dir).flush_every_ms(None).cache_capacity(PAGE_CACHE).open()
 }
 
 fn tree_key(table: StoreTable, key: &[u8]) -> Vec<u8> {
@@ -185,24 +184,6 @@ fn check_blobs(dir: &Path) -> Result<(), StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// A cut shows the lack of it only with some layouts of the segments, which vary between runs.
-    #[test]
-    fn the_snapshot_of_an_open_is_on_disk_before_sled_can_erase_a_segment() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Sled::open(dir.path()).unwrap();
-        for n in 0..200 {
-            let put =
-                StoreChange::Put { table: StoreTable::Meta, key: vec![1], value: vec![n; 4000] };
-            store.commit(&[put]).unwrap();
-        }
-        drop(store);
-        let open = |path: &Path| catch_panic("open", path, || open_when_released(path).map(drop));
-        index::advance(dir.path(), open).unwrap();
-        let durable = index::snapshots(dir.path()).unwrap();
-        open(dir.path()).unwrap();
-        assert_eq!(index::snapshots(dir.path()).unwrap(), durable);
-    }
 
     /// Only 3 of 1,500 power cuts left such a file.
     #[test]

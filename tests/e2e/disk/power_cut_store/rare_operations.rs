@@ -8,10 +8,10 @@ use muster_tests::report;
 use muster_tests::store::engines::MUSTER;
 use muster_tests::store::script::OPS_PER_PROCESS;
 
-use super::{Run, Summary, cuts};
+use super::{Known, Run, Summary, cuts};
 
 /// Size of a segment of sled's file, in bytes.
-const SEGMENT: u64 = 512 << 10;
+pub(super) const SEGMENT: u64 = 512 << 10;
 
 /// Returns true if sled begins a segment, shortens its file, or replaces the snapshot of its index.
 fn is_rare(event: &SyscallEvent) -> bool {
@@ -37,7 +37,7 @@ async fn no_cut_loses_anything_while_sled_reuses_or_shortens_its_files() -> Resu
         let points: Vec<_> = (1..events.len()).filter(|at| is_rare(&events[at - 1])).collect();
         ensure!(!points.is_empty(), "sled made no such operation");
         let disk = SimulatedDisk::default().with_names_in_any_order();
-        run.check_points(disk, &run.trace, points, 8, &mut summary).await?;
+        run.check_points((disk, Known::default()), &run.trace, points, 8, &mut summary).await?;
     }
     report(format_args!("{summary}"));
     ensure!(summary.failures.is_empty(), "{summary}");
