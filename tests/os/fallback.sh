@@ -100,14 +100,33 @@ runs cp-1 1
 upgrade "$(built second release)"
 runs cp-1 2
 
-say 'a slot that is damaged later'
+say 'three power cuts, each before the root has been read'
 has_all_tries() { [[ $(ctl ls /boot/loader/entries -n cp-1 | grep -c '+3\.conf') == 2 ]]; }
 eventually 120 has_all_tries
+cut_power 1
+for _ in 1 2 3; do
+  forget_console 1
+  power_on 1
+  shows 1 'os\.2 .slot b'
+  cut_power 1
+done
+forget_console 1
+power_on 1
+shows 1 'state +ready'
+eventually 1200 runs cp-1 2
+
+say 'a slot that is damaged later'
+eventually 600 has_all_tries
 cut_power 1
 head -c 65536 /dev/zero | dd of=1.disk oflag=seek_bytes seek=$((slot_b + 65536)) conv=notrunc status=none
 forget_console 1
 power_on 1
-shows 1 'dm-verity device corrupted'
-shows 1 'os\.1 .slot a'
+# The older slot gives it a second round.
+for _ in 1 2; do
+  shows 1 'dm-verity device corrupted'
+  shows 1 'os\.1 .slot a'
+  forget_console 1
+done
 eventually 1200 runs cp-1 1
 prints 'did not boot' ctl status -n cp-1 -o json
+eventually 120 prints 'cp-1 has fallen back' ctl health

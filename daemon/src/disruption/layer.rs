@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use muster_boot::{BootSlot, BootSlots, MUSTERD, ReleaseProgram};
+use muster_boot::{BootSlot, BootSlots, EARLIER_MUSTERD, MUSTERD, ReleaseProgram};
 use muster_os::paths::is_muster_os;
 use muster_os::stored;
 use muster_release::{Digest, ReleaseManifest, SignedManifest, TrustedKeys};
@@ -149,9 +149,13 @@ pub(super) fn inherited(
         return Ok(Vec::new());
     }
     let mut programs = slots.programs(in_use.unwrap_or(status.slot))?;
-    programs
-        .retain(|one| one.name != HEAD && one.name != MUSTERD && !release.has_program(&one.name));
-    programs.extend(slots.programs(status.slot)?.into_iter().filter(|one| one.name == MUSTERD));
+    programs.retain(|one| {
+        ![HEAD, MUSTERD, EARLIER_MUSTERD].contains(&one.name.as_str())
+            && !release.has_program(&one.name)
+    });
+    let name = if status.runs_earlier_musterd { EARLIER_MUSTERD } else { MUSTERD };
+    let running = slots.programs(status.slot)?.into_iter().find(|one| one.name == name);
+    programs.extend(running.map(|one| ReleaseProgram { name: MUSTERD.to_owned(), ..one }));
     Ok(programs)
 }
 

@@ -18,7 +18,10 @@ pub async fn run(own: Arc<Participant>, group: RaftGroup, stop: CancellationToke
     stop.run_until_cancelled(Box::pin(async {
         let slots = || own.executor.upgrades.status();
         while slots().await.is_some_and(|it| matches!(it.phase, BootPhase::OnTrial { .. })) {
-            if voters::observe(&group).await.is_ok_and(|found| is_needed(&group.me(), &found)) {
+            // With a damaged log, no release would start again.
+            if own.node.status.get(|node| node.log_damage.is_some())
+                || voters::observe(&group).await.is_ok_and(|found| is_needed(&group.me(), &found))
+            {
                 signal_init(REPRIEVE);
             }
             sleep(HEARTBEAT_INTERVAL).await;

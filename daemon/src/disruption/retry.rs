@@ -1,32 +1,39 @@
-//! The fallback that an order tries again. `musterd` may be restarted before the new trial, such as during the drain.
-//! It must not take that fallback for the result of the order then.
+//! Tells the fallback that an order has caused from an older one, which it tries again. `musterd` may be restarted at
+//! any time, so the answer is on the disk. All functions block.
 
 use std::fs;
 use std::path::Path;
 
+use muster_files::{PRIVATE_MODE, WriteError};
 use muster_types::UnixMillis;
 
 use super::job::Attempt;
 
-/// File in the state directory with an attempt, and the time of the fallback before it. Later lines are ignored.
+/// File in the state directory with the last attempt that has asked for a switch, and the time of the fallback before
+/// it. Later lines are ignored.
 const RECORD: &str = "retry";
 
-/// Returns true if the fallback at this time is older than the attempt. Blocks.
-/// `is_new`: this `musterd` runs since before the attempt.
-pub(super) fn precedes(
+/// Records that an attempt is about to ask for its switch. `before`: the time of the last fallback.
+pub(super) fn begin(
     state_dir: &Path,
-    fallback: UnixMillis,
     (rollout, granted): Attempt,
-    is_new: bool,
+    before: Option<UnixMillis>,
+) -> Result<(), WriteError> {
+    let line = format!("{rollout} {granted} {}\n", before.map_or(0, UnixMillis::as_millis));
+    muster_files::replace(&state_dir.join(RECORD), line.as_bytes(), PRIVATE_MODE)
+}
+
+/// Returns true if the fallback at this time has followed the switch of this attempt.
+pub(super) fn has_caused(
+    state_dir: &Path,
+    (rollout, granted): Attempt,
+    fallback: UnixMillis,
 ) -> bool {
-    let path = state_dir.join(RECORD);
-    let line = format!("{rollout} {granted} {}\n", fallback.as_millis());
-    let is_recorded = fs::read_to_string(&path).is_ok_and(|text| text.starts_with(&line));
-    if is_new && !is_recorded {
-        // Without the record, a restart only pauses the rollout.
-        muster_files::replace(&path, line.as_bytes(), muster_files::PRIVATE_MODE).ok();
-    }
-    is_new || is_recorded
+    // Without the record, the release gets one more trial.
+    let text = fs::read_to_string(state_dir.join(RECORD)).unwrap_or_default();
+    let own = format!("{rollout} {granted} ");
+    let before = text.lines().next().and_then(|line| line.strip_prefix(&own));
+    before.is_some_and(|before| before != fallback.as_millis().to_string())
 }
 
 #[cfg(test)]
@@ -34,16 +41,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fallback_from_before_an_attempt_is_not_its_result_after_a_restart() {
+    fn a_fallback_from_before_an_attempt_is_not_its_result() {
         let root = tempfile::tempdir().unwrap();
-        let precedes = |at, attempt, is_new| {
-            precedes(root.path(), UnixMillis::from_millis(at), attempt, is_new)
-        };
-        assert!(!precedes(5, (9, 12), false));
-        assert!(precedes(5, (9, 12), true));
-        assert!(precedes(5, (9, 12), false));
-        assert!(!precedes(50, (9, 12), false), "the new trial has failed too");
-        assert!(!precedes(5, (9, 13), false));
+        let has_caused =
+            |attempt, at| has_caused(root.path(), attempt, UnixMillis::from_millis(at));
+        assert!(!has_caused((9, 12), 5), "musterd has restarted before the first order");
+        begin(root.path(), (9, 12), Some(UnixMillis::from_millis(5))).unwrap();
+        assert!(!has_caused((9, 12), 5), "musterd has restarted before the switch");
+        assert!(has_caused((9, 12), 50));
+        assert!(!has_caused((9, 13), 50));
         muster_compat::check("node/retry.txt", &fs::read(root.path().join(RECORD)).unwrap());
     }
 }

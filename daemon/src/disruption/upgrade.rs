@@ -29,6 +29,7 @@ use super::job::{Attempt, DisruptionProgress, Job};
 use super::layer::{self, Layer};
 use super::left_releases::LeftReleases;
 use super::order::TrialVerdict;
+use super::retry;
 use crate::machine::node_paths::NodePaths;
 use crate::process::clock;
 use crate::process::version::VERSION;
@@ -48,7 +49,7 @@ const SECOND_START: &str = "second-start";
 pub enum TrialReadiness {
     Ready,
     ThisNodeWaits,
-    /// Another control-plane node may be away.
+    /// Another control-plane node may be away, or this one would not start again.
     OtherNodeWaits,
 }
 
@@ -67,8 +68,6 @@ pub struct UpgradeOrder {
     pub is_rollback: bool,
     /// The releases that it leaves, if it is a rollback.
     pub left: LeftReleases,
-    /// True if this `musterd` runs since before the order was given.
-    pub is_new: bool,
     pub verdict: TrialVerdict,
     /// The release gets one more attempt, and spends it on a restart as soon as it is ready. Files that it has
     /// damaged show only at a start.
@@ -122,6 +121,8 @@ struct TrialState {
     readiness: TrialReadiness,
     /// It was restarted after it had been ready. A start after a crash does not count.
     has_started_twice: bool,
+    /// The last fallback has followed the switch of this order. An older one is what the operator wants to try again.
+    has_fallen_back: bool,
 }
 
 /// Decides the next action. `status`: the slots, as they are now.
@@ -129,7 +130,8 @@ fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action 
     let is_target = |digest: Option<Digest>| {
         if order.is_rollback { !order.left.contains(digest) } else { digest == Some(order.release) }
     };
-    if is_target(status.digest) {
+    let lacks_musterd = status.runs_earlier_musterd && !order.is_rollback;
+    if is_target(status.digest) && !lacks_musterd {
         let BootPhase::OnTrial { attempts_left } = status.phase else {
             return Action::Report(DisruptionProgress::Done);
         };
@@ -149,10 +151,12 @@ fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action 
     if matches!(&status.phase, BootPhase::WaitsForRestart { to } if is_target(Some(to.digest))) {
         return Action::Restart;
     }
-    // A failure from before the order is what the operator wants to try again.
     let failed =
         status.fallback.as_ref().filter(|fallback| is_target(Some(fallback.release.digest)));
-    match failed.filter(|_| !order.is_new) {
+    match failed.filter(|_| trial.has_fallen_back) {
+        Some(fallback) if status.digest == Some(fallback.release.digest) => {
+            Action::Report(DisruptionProgress::Failed(fallback.reason.clone()))
+        }
         Some(fallback) => Action::Report(DisruptionProgress::Failed(format!(
             "it returned to {}: {}",
             status.version, fallback.reason
@@ -211,12 +215,11 @@ impl NodeUpgrader {
         let attempt = encode_second_start(order.attempt);
         let has_started_twice =
             std::fs::read_to_string(&path).is_ok_and(|last| last.starts_with(&attempt));
-        // An order that retries a fallback stays new after a restart, until its own trial fails.
-        let is_new = status.fallback.as_ref().map_or(order.is_new, |fallback| {
-            super::retry::precedes(&self.paths.state_dir, fallback.at, order.attempt, order.is_new)
+        let has_fallen_back = status.fallback.as_ref().is_some_and(|fallback| {
+            retry::has_caused(&self.paths.state_dir, order.attempt, fallback.at)
         });
-        let order = &UpgradeOrder { is_new, ..order.clone() };
-        let action = next(order, &status, TrialState { readiness, has_started_twice });
+        let action =
+            next(order, &status, TrialState { readiness, has_started_twice, has_fallen_back });
         match &action {
             Action::StartAgain => {
                 muster_files::replace(&path, attempt.as_bytes(), muster_files::PRIVATE_MODE)?;
@@ -230,6 +233,10 @@ impl NodeUpgrader {
                 slots.confirm()?;
                 super::kubernetes::record_good(&self.paths.state_dir, slots, &status);
                 info!(version = VERSION, "the cluster accepts this node with the new release");
+            }
+            // A fallback may have done the work of the rollback.
+            Action::Report(DisruptionProgress::Done) if order.is_rollback => {
+                slots.keep_fallback()?;
             }
             Action::Install | Action::Restart | Action::Report(_) => {}
         }
@@ -252,7 +259,7 @@ impl NodeUpgrader {
         let read = move || {
             let slots = this.slots().ok()?;
             let status = slots.status().ok()?;
-            if status.digest == Some(release) {
+            if status.digest == Some(release) && !status.runs_earlier_musterd {
                 let crashes = slots.crashes_in_a_row(clock::now_millis()).ok()?;
                 return (crashes > 1).then(|| format!("it has crashed {crashes} times in a row"));
             }
@@ -334,9 +341,12 @@ impl NodeUpgrader {
 
     /// Asks `muster-init` to start the release, or the one before it. Returns its version.
     async fn switch(&self, order: UpgradeOrder) -> Result<String> {
-        let slots = self.slots()?;
+        let (slots, paths) = (self.slots()?, Arc::clone(&self.paths));
         let switched = spawn_blocking(move || {
             let status = slots.status()?;
+            let before = status.fallback.as_ref().map(|fallback| fallback.at);
+            retry::begin(&paths.state_dir, order.attempt, before)?;
+            let is_own = status.runs_earlier_musterd && status.digest == Some(order.release);
             let release = if order.is_rollback {
                 match order.left.target(&slots)? {
                     Some(EarlierRelease::InSlot(_, release)) => Some(release),
@@ -345,6 +355,11 @@ impl NodeUpgrader {
             } else {
                 status.others.into_iter().find(|other| other.digest == order.release)
             };
+            // Only `musterd` has fallen back, and the copy has found the release's own intact.
+            if release.is_none() && !order.is_rollback && is_own {
+                slots.reinstate()?;
+                return Ok(status.version.to_string());
+            }
             let release = release.context("the release is no longer in its slot")?;
             request_switch(&slots, &release, &order)
         });

@@ -5,7 +5,7 @@ use muster_state::rollout::{
 };
 use muster_state::rotation;
 use muster_types::NodeId;
-use muster_types::text::{counted, short_list};
+use muster_types::text::{counted, sanitize, short_list};
 
 use super::finding::{Finding, RuleOutcome, found};
 use super::inputs::HealthInputs;
@@ -121,6 +121,22 @@ pub(super) fn behind(inputs: &HealthInputs) -> RuleOutcome {
         let why = silence.or(obstacle.as_ref().or(observed).map(String::as_str));
         let (name, why) = (inputs.state.name_or_id(node), why.unwrap_or("it waits for its turn"));
         Finding::on(&name, format!("{name} lacks {}: {why}", convergence.version))
+    }))
+}
+
+/// Finds the nodes that have given up a release after its rollout. The rollout itself reports a failed trial.
+pub(super) fn fallbacks(inputs: &HealthInputs) -> RuleOutcome {
+    found(inputs.answering().filter_map(|node| {
+        let boot = node.boot.as_ref().filter(|boot| !boot.failed_release.is_empty())?;
+        let member = inputs.state.find(&node.name).ok()?;
+        let given = inputs.state.version_given_to(&member.id);
+        let version = given.filter(|given| *given == boot.failed_release)?;
+        let (name, why) = (&node.name, sanitize(&boot.failure));
+        let text = format!(
+            "{name} has fallen back from {version}: {why}; leave that release with `musterctl rollback`, or try it \
+             again with `musterctl upgrade --release {version} -n {name} --retry-failed`"
+        );
+        Some(Finding::on(name, text))
     }))
 }
 

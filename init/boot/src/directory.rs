@@ -1,19 +1,19 @@
 //! The directory `slots` of a state directory: the boot record, its lock, and a directory for each slot.
 //! Absent until the first release is installed.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use muster_files::{PRIVATE_MODE, WriteError};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::MUSTERD;
 use crate::digest::Digest;
 use crate::lineage::Lineage;
-use crate::record::{BootRecord, BootSlot};
+use crate::record::{BootRecord, BootSlot, SlotContent};
 use crate::record_file::{MAX_RECORD, ParseError, encode, encode_lineage, parse, parse_lineage};
+use crate::{EARLIER_MUSTERD, MUSTERD};
 
 /// Error of reading or writing the boot record, or of reading the feature level.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +24,8 @@ pub enum SlotError {
     Parse { path: PathBuf, source: ParseError },
     #[error("cannot lock {}", path.display())]
     Lock { path: PathBuf, source: io::Error },
+    #[error("cannot create {}", path.display())]
+    Link { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Write(#[from] WriteError),
 }
@@ -76,12 +78,38 @@ impl SlotDirectory {
         self.slot(slot).join(name)
     }
 
-    /// Checks the `musterd` of a slot for releases before its start. The C library would pass a damaged
+    /// Returns the `musterd` of a slot for releases, checked for its start. The C library would pass a damaged
     /// program to a shell. Without a readable record there is nothing to compare with.
-    pub fn check_musterd(&self, slot: BootSlot) -> Result<(), ProgramError> {
+    pub fn checked_musterd(&self, slot: BootSlot) -> Result<PathBuf, ProgramError> {
         let record = self.read().unwrap_or_default();
-        let digest = record.content.get(&slot).and_then(|content| content.programs.get(MUSTERD));
-        digest.map_or(Ok(()), |digest| check_program(self.program(slot, MUSTERD), digest))
+        let Some((name, digest)) = record.content.get(&slot).and_then(SlotContent::musterd) else {
+            return Ok(self.program(slot, MUSTERD));
+        };
+        check_program(self.program(slot, name), &digest).map(|()| self.program(slot, name))
+    }
+
+    /// Gives the last good slot the `musterd` that it borrows by this record, before that is written. A link needs no
+    /// space, and a hard one outlasts the next release in the lender's slot.
+    pub fn link_earlier_musterd(
+        &self,
+        record: &BootRecord,
+        installed: &Path,
+    ) -> Result<(), SlotError> {
+        let Some(lender) = record.lender_of(record.good) else { return Ok(()) };
+        let name = record.content[&lender].musterd().map_or(MUSTERD, |(name, _)| name);
+        let path = self.program(record.good, EARLIER_MUSTERD);
+        // If it stays, the link fails.
+        fs::remove_file(&path).ok();
+        let linked = match lender {
+            BootSlot::Installed => std::path::absolute(installed).and_then(|to| symlink(to, &path)),
+            lender => fs::hard_link(self.program(lender, name), &path),
+        };
+        match linked {
+            Ok(()) => Ok(muster_files::sync_parent(&path)?),
+            // The start finds it missing, and gives the whole slot up.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(source) => Err(SlotError::Link { path, source }),
+        }
     }
 
     fn record(&self) -> PathBuf {

@@ -39,6 +39,9 @@ pub const PLANNED_RESTART: u8 = 85;
 /// Name of the program that a slot must have.
 pub const MUSTERD: &str = "musterd";
 
+/// Name in a slot of the `musterd` of an earlier release, which runs in place of the slot's own after a late fallback.
+pub const EARLIER_MUSTERD: &str = "musterd-earlier";
+
 /// Variable with the slot that Muster OS has booted. `muster-init` then runs only the installed `musterd`.
 pub const IMAGE_SLOT: &str = "MUSTER_INIT_IMAGE_SLOT";
 

@@ -16,12 +16,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 use crate::lineage::Lineage;
+use crate::{EARLIER_MUSTERD, MUSTERD};
 
 /// Format of the record that this build writes, and the newest it reads.
 pub(crate) const FORMAT: u32 = 1;
 
 /// Longest time between two crashes that count as in a row.
-const CRASH_INTERVAL: Duration = Duration::from_mins(15);
+pub(crate) const CRASH_INTERVAL: Duration = Duration::from_mins(15);
 
 /// Place of a `musterd` that can run.
 #[derive(
@@ -96,6 +97,14 @@ pub(crate) struct SlotContent {
     pub(crate) image: Option<BootSlot>,
 }
 
+impl SlotContent {
+    /// Returns the name and the digest of the `musterd` that runs. `None` on Muster OS, where it is part of the image.
+    pub(crate) fn musterd(&self) -> Option<(&'static str, Digest)> {
+        let mut names = [EARLIER_MUSTERD, MUSTERD].into_iter();
+        names.find_map(|name| Some((name, *self.programs.get(name)?)))
+    }
+}
+
 /// A switch that is not confirmed yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -113,6 +122,7 @@ pub(crate) struct BootTrial {
 pub(crate) struct Crashes {
     /// Not the last good slot once the node has fallen back.
     pub(crate) slot: BootSlot,
+    /// 0 once the earlier image has crashed too.
     pub(crate) count: u32,
     /// Time of the last one.
     #[serde(rename = "atMs")]
@@ -239,6 +249,26 @@ impl BootRecord {
             content.is_some_and(|one| one.is_proven && Some(one.release.digest) != failed)
                 && self.supports(*slot, data_level)
         })
+    }
+
+    /// Returns the digest of the earlier `musterd` that runs in this slot, in place of its own.
+    pub fn earlier_musterd(&self, slot: BootSlot) -> Option<Digest> {
+        self.content.get(&slot)?.programs.get(EARLIER_MUSTERD).copied()
+    }
+
+    /// Returns the slot that has lent its `musterd` to this one.
+    pub fn lender_of(&self, slot: BootSlot) -> Option<BootSlot> {
+        let lent = self.earlier_musterd(slot)?;
+        let mut others = self.content.iter().filter(|(other, _)| **other != slot);
+        let lender = others.find(|(_, one)| one.musterd().is_some_and(|(_, own)| own == lent));
+        lender.map(|(other, _)| *other)
+    }
+
+    /// Lets a slot run its own `musterd` again.
+    pub(crate) fn reinstate(&mut self, slot: BootSlot) {
+        if let Some(content) = self.content.get_mut(&slot) {
+            content.programs.remove(EARLIER_MUSTERD);
+        }
     }
 
     /// Makes a booted image the last good release, under this name.

@@ -70,6 +70,8 @@ pub struct BootStatus {
     pub phase: BootPhase,
     /// The release that this node has given up since the last requested switch.
     pub fallback: Option<FailedRelease>,
+    /// Only `musterd` has fallen back. The other programs are still those of the release.
+    pub runs_earlier_musterd: bool,
     /// Releases that [`BootSlots::switch`] accepts without an installation.
     pub others: Vec<InstalledRelease>,
     /// The release before the last good one, unless another has taken its slot.
@@ -160,6 +162,7 @@ impl BootSlots {
             phase,
             others: others.map(|(_, content)| content.release.clone()).collect(),
             previous: previous.map(|slot| (slot, record.content[&slot].release.clone())),
+            runs_earlier_musterd: record.earlier_musterd(running).is_some(),
             fallback: record.fallback,
         })
     }
@@ -256,6 +259,21 @@ impl BootSlots {
     /// Gives up the running release at the next start, unless it is confirmed.
     pub fn reject(&self, reason: String) -> Result<(), SlotError> {
         self.directory.update(|record| record.reject(self.environment.slot, reason))
+    }
+
+    /// Lets the next start run the release's own `musterd` again, in place of an earlier one.
+    pub fn reinstate(&self) -> Result<(), SlotError> {
+        self.directory.update(|record| {
+            record.reinstate(self.environment.slot);
+            (record.fallback, record.crashes) = (None, None);
+        })
+    }
+
+    /// Makes a fallback final: no crash leads back to the release that has failed.
+    pub fn keep_fallback(&self) -> Result<(), SlotError> {
+        self.directory.update(|record| {
+            record.crashes.take_if(|row| row.slot != record.good);
+        })
     }
 
     /// Withdraws a switch that waits for its restart.

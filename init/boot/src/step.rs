@@ -2,6 +2,7 @@
 //! file.
 
 mod crash_loop;
+mod earlier;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
@@ -96,7 +97,9 @@ pub fn step(record: &mut BootRecord, event: BootEvent, facts: &BootFacts) -> Boo
         BootEvent::Unusable { slot, reason }
             if slot == record.good && slot != BootSlot::Installed =>
         {
-            replace_good(record, reason, facts);
+            if !earlier::replace_musterd(record, &reason, facts) {
+                replace_good(record, reason, facts);
+            }
             start(record, facts)
         }
         BootEvent::Unusable { .. } => BootAction::Exit,
@@ -115,7 +118,10 @@ fn start(record: &mut BootRecord, facts: &BootFacts) -> BootAction {
         let left = trial.left.as_duration();
         if trial.attempts_left > 0 && !left.is_zero() {
             trial.attempts_left -= 1;
-            return BootAction::Run { slot: trial.slot, limit: Some(left) };
+            let slot = trial.slot;
+            // A trial must prove the release's own `musterd`.
+            record.reinstate(slot);
+            return BootAction::Run { slot, limit: Some(left) };
         }
         fall_back(record, facts);
     }
@@ -134,11 +140,13 @@ fn fall_back(record: &mut BootRecord, facts: &BootFacts) {
         return;
     }
     if let Some(content) = record.content.get(&trial.slot) {
+        // Without a failure, power cuts or stops have used up the starts. They do not count against the release.
+        let is_denied = trial.last_failure.is_some();
         let reason = trial.last_failure.unwrap_or_else(|| {
             "it was started as often as allowed, and the cluster did not confirm it".to_owned()
         });
         let release = content.release.clone();
-        record.fallback = Some(FailedRelease { release, reason, at: facts.now, is_denied: true });
+        record.fallback = Some(FailedRelease { release, reason, at: facts.now, is_denied });
     }
 }
 

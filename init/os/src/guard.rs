@@ -16,8 +16,8 @@ use crate::entries::{self, BootEntry, Esp, StoredEntry, loader_variable};
 use crate::image::is_signed;
 use crate::paths::ESP;
 use crate::report::{DiskStep, DiskWork, size_of};
-use crate::run::read_text;
-use crate::stored::{self, FAILED_ARGUMENTS, MachineDefinition};
+use crate::run::{read_text, remove_file};
+use crate::stored::{self, FAILED_ARGUMENTS, MachineDefinition, RETRIED_SLOT};
 
 fn esp() -> Esp<'static> {
     Esp(Path::new(ESP))
@@ -100,6 +100,9 @@ pub fn synchronize(booted: BootSlot, wanted_arguments: Vec<String>, refills: boo
     let record = slots().read().context("cannot read the boot record")?;
     let next = record.next().map(|slot| record.image_of(slot));
     let next = next.filter(|next| esp().image(*next).is_ok()).unwrap_or(booted);
+    if refills && next == booted && stored::path(RETRIED_SLOT).exists() {
+        remove_file(stored::path(RETRIED_SLOT))?;
+    }
     let plan = BootPlan {
         booted,
         next: (next, record.is_image_on_trial(next)),
@@ -133,6 +136,20 @@ fn passed_over(booted: BootSlot) -> (Vec<StoredEntry>, Option<StoredEntry>) {
     (all, own)
 }
 
+/// Returns true if an image that has used up its tries gets them once more. The boot loader cannot tell a power cut
+/// from a panic, and an accepted image has booted before. `retried`: the image that has had its second round.
+fn gets_second_round(image: BootSlot, is_on_trial: bool, retried: Option<BootSlot>) -> bool {
+    !is_on_trial && retried != Some(image)
+}
+
+/// Removes the used-up entries of an image, which [`synchronize`] then writes with all their tries.
+fn begin_second_round(image: BootSlot) -> Result<()> {
+    let _lock = entries::lock()?;
+    stored::write(RETRIED_SLOT, image.as_str())?;
+    let all = esp().entries();
+    all.iter().filter(|one| one.entry.slot == image).try_for_each(|one| esp().remove(one))
+}
+
 /// Records the entries that did not boot. To be called once, before `muster-init` starts.
 pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<()> {
     forget_choices();
@@ -145,6 +162,17 @@ pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<()> {
     }
     // The boot loader counts no try of an entry whose kernel is missing.
     let is_lost = |slot| !esp().files_of(slot)[0].exists() || esp().image(slot).is_err();
+    let record = slots().read().context("cannot read the boot record")?;
+    let retried = read_text(stored::path(RETRIED_SLOT)).parse().ok();
+    let second_round = record
+        .next()
+        .map(|next| record.image_of(next))
+        .filter(|image| *image != booted && failed.contains(image) && !is_lost(*image))
+        .filter(|image| gets_second_round(*image, record.is_image_on_trial(*image), retried))
+        .map(begin_second_round);
+    if matches!(second_round, Some(Ok(()))) {
+        return Ok(());
+    }
     let facts = BootFacts { now, data_level: data_level(), installed: None };
     let fall_back = |record: &mut BootRecord| {
         let has_failed = |image| image != booted && (failed.contains(&image) || is_lost(image));
@@ -155,7 +183,8 @@ pub fn record_fallback(booted: BootSlot, now: UnixMillis) -> Result<()> {
             step(record, BootEvent::Unusable { slot, reason }, &facts);
         }
     };
-    slots().update(fall_back).context("cannot record the fallback")
+    slots().update(fall_back).context("cannot record the fallback")?;
+    second_round.unwrap_or(Ok(()))
 }
 
 /// Deletes the choices that an earlier installation, or a person at the menu, has left in the firmware.
@@ -222,6 +251,14 @@ mod tests {
             format!("{} {}{}", one.slot, one.arguments[0], if one.is_on_trial { "?" } else { "" })
         };
         entries.into_iter().map(show).collect()
+    }
+
+    #[test]
+    fn only_an_accepted_image_gets_its_tries_again_and_only_once() {
+        assert!(gets_second_round(B, false, None));
+        assert!(gets_second_round(B, false, Some(A)));
+        assert!(!gets_second_round(B, false, Some(B)));
+        assert!(!gets_second_round(B, true, None));
     }
 
     #[test]

@@ -29,6 +29,8 @@ const CLUSTER_SETTINGS: &str = "cluster.json";
 pub const REVERTED: &str = "reverted";
 /// The kernel's arguments with which the machine did not boot.
 pub const FAILED_ARGUMENTS: &str = "failed-arguments";
+/// The accepted slot that has got its tries a second time, and has not read its root since.
+pub const RETRIED_SLOT: &str = "retried-slot";
 /// Exists if the machine was reset, and has the token of that cluster again.
 pub const JOIN_ONLY: &str = "join-only";
 /// Id of the token that a worker has joined with. `node.yaml` may lack the token from then on, also once the state is lost.

@@ -68,6 +68,23 @@ fn a_canary_that_crashes_later_falls_back_and_stops_the_upgrade() {
 }
 
 #[test]
+fn health_names_a_late_fallback_until_the_release_is_left() {
+    scenario("late-crash-health", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        start_with_slots(&mut cluster)?;
+        import_breakable(&cluster)?;
+        cluster.run(&format!("upgrade --release 9.3.0 {OPTIONS}"))?.success()?;
+        crash_until_fallback(&mut cluster, "cp-1")?;
+        cluster.until_healthy()?;
+        let is_named = || anyhow::Ok(cluster.run("health")?.out.contains("cp-1 has fallen back"));
+        ensure!(is_named()?);
+        cluster.run(&format!("rollback {OPTIONS}"))?.success()?;
+        ensure!(!is_named()?);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_late_fallback_keeps_an_etcd_that_cannot_go_back() {
     scenario("late-crash-etcd", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;

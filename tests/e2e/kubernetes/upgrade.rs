@@ -41,9 +41,15 @@ fn relabel_kubelet(cluster: &LabCluster, minor: u32) -> Result<(String, String)>
     Ok((copy, label))
 }
 
-/// Imports a release whose programs call themselves this version. Each runs `lines` before the installed one, or
-/// before the copy of kubelet.
+/// Imports a release with the programs of [`relabel`].
 fn import_relabelled(cluster: &LabCluster, release: &str, minor: u32, lines: &str) -> Result<()> {
+    relabel(cluster, release, minor, lines)?;
+    import_script(cluster, release, "", DaemonVersion::default())
+}
+
+/// Gives a release programs that call themselves this version. Each runs `lines` before the installed one, or
+/// before the copy of kubelet.
+fn relabel(cluster: &LabCluster, release: &str, minor: u32, lines: &str) -> Result<()> {
     let (kubelet, label) = relabel_kubelet(cluster, minor)?;
     for name in NAMES {
         let program = if name == KUBELET { kubelet.clone() } else { format!("{PROGRAMS}/{name}") };
@@ -52,7 +58,7 @@ fn import_relabelled(cluster: &LabCluster, release: &str, minor: u32, lines: &st
         );
         cluster.write_hook(&format!("{release}/{name}"), &script)?;
     }
-    import_script(cluster, release, "", DaemonVersion::default())
+    Ok(())
 }
 
 /// Returns the minor versions that the units of each stage run, without repetitions. A unit that has not started has none.
@@ -114,6 +120,48 @@ fn in_order(
 
 fn ensure_refused(cluster: &LabCluster, options: &str, reason: &str) -> Result<()> {
     cluster.until_shown(&format!("upgrade {options} --allow-outage --dry-run"), reason)
+}
+
+#[test]
+fn a_late_fallback_leaves_kubernetes_to_a_rollback() {
+    exclusive_scenario("kubernetes-fallback", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
+        start_with_slots(&mut cluster)?;
+        let present = minor()?;
+        let next = present + 1;
+        relabel(&cluster, "9.3.0", next, "")?;
+        cluster.write_hook("fault", "")?;
+        let script = format!(". {}", cluster.operator.dir().join("fault").display());
+        import_script(&cluster, "9.3.0", &script, DaemonVersion::default())?;
+        let options = "--settle 1s --allow-outage --watch";
+        cluster.run(&format!("upgrade --release 9.3.0 {options}"))?.success()?;
+        let fall_back = |cluster: &mut LabCluster| {
+            cluster.write_hook("fault", "exit 70")?;
+            cluster.kill("cp-1")?;
+            for _ in 0..2 {
+                cluster.start("cp-1")?;
+                eventually("a crash", || {
+                    let init = &mut cluster.node_mut("cp-1").process;
+                    init.take_if(|init| !init.is_running()).context("it runs")
+                })?;
+            }
+            cluster.start("cp-1")?;
+            cluster.until_healthy()?;
+            let found = minors_by_stage(cluster)?;
+            ensure!(found.iter().flatten().all(|own| *own == next), "it has gone back: {found:?}");
+            cluster.until_shown("health", "cp-1 has fallen back from 9.3.0")
+        };
+        fall_back(&mut cluster)?;
+
+        let ran = cluster.operator.dir().join("has-run");
+        cluster.write_hook("fault", &format!(": >{}", ran.display()))?;
+        cluster.run(&format!("upgrade --release 9.3.0 --retry-failed {options}"))?.success()?;
+        ensure!(ran.exists(), "the release's own musterd has not run again");
+
+        fall_back(&mut cluster)?;
+        cluster.run(&format!("rollback {options}"))?.success()?;
+        until_minors(&cluster, [&[present]; 3])
+    });
 }
 
 #[test]

@@ -137,6 +137,7 @@ pub(super) fn progress<'a>(
     let runs_it = |node: &NodeStatusReply| {
         node.boot
             .as_ref()
+            .filter(|boot| boot.failed_release != version)
             .is_some_and(|boot| boot.release == version && boot.attempts_left.is_none())
     };
     match last.map(|rollout| (rollout, rollout.phase())) {

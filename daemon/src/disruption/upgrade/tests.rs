@@ -27,12 +27,13 @@ fn status(running: u8, phase: BootPhase, failed: Option<u8>) -> BootStatus {
         digest: Some(digest),
         phase,
         fallback,
+        runs_earlier_musterd: false,
         others: Vec::new(),
         previous: None,
     }
 }
 
-fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
+fn order(is_accepted: bool) -> UpgradeOrder {
     let deadline = Duration::from_mins(5);
     UpgradeOrder {
         attempt: (1, 1),
@@ -41,7 +42,6 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
         release: release(2).digest,
         is_rollback: false,
         left: release(2).digest.into(),
-        is_new,
         verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
         starts_twice: false,
         deadline,
@@ -49,12 +49,16 @@ fn order(is_new: bool, is_accepted: bool) -> UpgradeOrder {
     }
 }
 
-const READY: TrialState = TrialState { readiness: TrialReadiness::Ready, has_started_twice: false };
+const READY: TrialState = TrialState {
+    readiness: TrialReadiness::Ready,
+    has_started_twice: false,
+    has_fallen_back: false,
+};
 
 #[test]
 fn a_drain_holds_back_the_installation_and_nothing_after_it() {
     for drain in [DisruptionProgress::Working, DisruptionProgress::Failed("no".into())] {
-        let order = UpgradeOrder { drain: drain.clone(), ..order(false, true) };
+        let order = UpgradeOrder { drain: drain.clone(), ..order(true) };
         assert_eq!(next(&order, &status(1, BootPhase::Good, None), READY), Action::Report(drain));
         let on_trial = status(2, BootPhase::OnTrial { attempts_left: 2 }, None);
         assert_eq!(next(&order, &on_trial, READY), Action::Confirm);
@@ -63,7 +67,7 @@ fn a_drain_holds_back_the_installation_and_nothing_after_it() {
 
 #[test]
 fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
-    let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
+    let order = UpgradeOrder { starts_twice: true, ..order(true) };
     let next = |attempts_left, trial| {
         next(&order, &status(2, BootPhase::OnTrial { attempts_left }, None), trial)
     };
@@ -78,7 +82,7 @@ fn a_second_start_is_made_once_the_node_is_ready_also_after_a_crash() {
 fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() {
     let trial = status(2, BootPhase::OnTrial { attempts_left: 3 }, None);
     let deferred = TrialState { readiness: TrialReadiness::OtherNodeWaits, ..READY };
-    let accepted = UpgradeOrder { starts_twice: true, ..order(false, true) };
+    let accepted = UpgradeOrder { starts_twice: true, ..order(true) };
     assert_eq!(next(&accepted, &trial, deferred), Action::Confirm);
     let rejected = UpgradeOrder { verdict: TrialVerdict::Rejected("no".into()), ..accepted };
     assert_eq!(next(&rejected, &trial, deferred), Action::Report(DisruptionProgress::Working));
@@ -90,14 +94,16 @@ fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() 
 async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
     let (releases, restart) = (NodeReleases::new(Path::new("unused")), watch::Sender::new(false));
     let upgrades = NodeUpgrader::new(Arc::default(), releases, restart);
-    assert!(upgrades.copy(order(true, false)).now_or_never().is_none());
+    assert!(upgrades.copy(order(false)).now_or_never().is_none());
     assert!(upgrades.check_upgrade((release(2).digest, false), None).now_or_never().is_none());
 }
 
 #[test]
 fn a_release_is_tried_once_for_each_order_and_kept_once_the_cluster_accepts_it() {
-    let next = |order, status: &BootStatus| next(order, status, READY);
-    let (new, old, accepted) = (order(true, false), order(false, false), order(false, true));
+    let next = |&(is_accepted, has_fallen_back), status: &BootStatus| {
+        next(&order(is_accepted), status, TrialState { has_fallen_back, ..READY })
+    };
+    let (new, old, accepted) = ((false, false), (false, true), (true, false));
     assert_eq!(next(&new, &status(1, BootPhase::Good, None)), Action::Install);
     let waits = BootPhase::WaitsForRestart { to: release(2) };
     assert_eq!(next(&new, &status(1, waits, None)), Action::Restart);
@@ -126,7 +132,7 @@ fn the_record_of_a_second_start_keeps_its_encoding() {
 #[test]
 fn the_second_start_is_ordered_together_with_its_record() {
     let root = tempfile::tempdir().unwrap();
-    let order = UpgradeOrder { starts_twice: true, ..order(false, true) };
+    let order = UpgradeOrder { starts_twice: true, ..order(true) };
     test_slots::begin_trial(root.path(), order.release);
     let paths = NodePaths { state_dir: root.path().to_owned(), ..NodePaths::default() };
     let (restart, is_ordered) = watch::channel(false);
@@ -142,9 +148,19 @@ fn the_second_start_is_ordered_together_with_its_record() {
 #[test]
 fn a_rollback_leaves_each_named_release_also_one_on_trial() {
     let left = LeftReleases::new(release(2).digest, &[release(3).digest.as_bytes().to_vec()]);
-    let order = UpgradeOrder { is_rollback: true, left, ..order(true, false) };
+    let order = UpgradeOrder { is_rollback: true, left, ..order(false) };
     let next = |running, phase| next(&order, &status(running, phase, None), READY);
     assert_eq!(next(1, BootPhase::Good), Action::Report(DisruptionProgress::Done));
     assert_eq!(next(3, BootPhase::Good), Action::Install);
     assert!(matches!(next(2, BootPhase::OnTrial { attempts_left: 2 }), Action::Reject(_)));
+}
+
+#[test]
+fn a_release_whose_musterd_has_fallen_back_is_tried_again_or_left() {
+    let status = BootStatus { runs_earlier_musterd: true, ..status(2, BootPhase::Good, Some(2)) };
+    assert_eq!(next(&order(false), &status, READY), Action::Install);
+    let failed = Action::Report(DisruptionProgress::Failed("it ended 3 times".to_owned()));
+    assert_eq!(next(&order(false), &status, TrialState { has_fallen_back: true, ..READY }), failed);
+    let rollback = UpgradeOrder { is_rollback: true, ..order(false) };
+    assert_eq!(next(&rollback, &status, READY), Action::Install);
 }

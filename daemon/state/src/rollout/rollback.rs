@@ -113,6 +113,23 @@ impl ClusterState {
             || member.is_control_plane() && rollout.is_past_first_stage()
     }
 
+    /// Returns the version that the kept rollouts have last given to a node, and not taken away again.
+    pub fn version_given_to(&self, node: &NodeId) -> Option<String> {
+        let mut given = Vec::new();
+        for rollout in self.rollouts() {
+            let mut own = rollout.nodes.iter().filter(|found| found.node == *node);
+            if !own.any(|found| !found.is_disrupted() && self.has_switched(rollout, found)) {
+                continue;
+            }
+            match rollout.disruption {
+                Disruption::Upgrade { release } => given.push(release),
+                Disruption::Rollback { release } => given.retain(|own| *own != release),
+                _ => {}
+            }
+        }
+        self.version_of(given.last()?)
+    }
+
     /// Returns the newest release that a rollback leaves now. `from`: the version that the caller wants to leave;
     /// empty for that of the last upgrade.
     pub fn release_to_roll_back(&self, from: &str) -> Result<Digest, CommandRefusal> {

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use muster_types::kubernetes::KUBELET;
+use muster_types::UnixMillis;
 
-use super::BootFacts;
-use crate::record::{BootRecord, BootSlot, Crashes, FailedRelease};
+use super::{BootFacts, earlier};
+use crate::record::{BootRecord, BootSlot, CRASH_INTERVAL, Crashes, FailedRelease};
 
 /// Number of crashes in a row after which a release is given up.
 const MAX_CRASHES: u32 = 3;
 
-/// Time after a fallback in which a crash of the earlier release shows a fault of the machine.
-const PROBATION: Duration = Duration::from_secs(30);
+/// Time after a refusal to start in which a crash of the earlier release shows a fault of the machine.
+const SHORT_PROBATION: Duration = Duration::from_secs(30);
 
 /// Records an end of the last good program. Returns true if an earlier release has taken its place.
 pub(super) fn on_crash(
@@ -21,12 +21,7 @@ pub(super) fn on_crash(
     facts: &BootFacts,
 ) -> bool {
     let (slot, at) = (record.good, facts.now);
-    if let Some(before) = record.crashes.take_if(|before| before.slot != slot)
-        && at.abs_diff(before.at) < PROBATION
-        && record.content.get(&before.slot).is_some_and(|content| content.is_proven)
-    {
-        // Both fail. Once the machine is repaired, the node must run what the cluster has accepted.
-        (record.good, record.fallback) = (before.slot, None);
+    if undo_fallback(record, at) || is_excused(record, at) {
         return false;
     }
     let content = record.content.get(&slot).filter(|_| slot != BootSlot::Installed);
@@ -36,7 +31,7 @@ pub(super) fn on_crash(
         record.crashes = Some(Crashes { slot, count, at });
     }
     let is_given_up = is_final || count >= MAX_CRASHES;
-    let Some(earlier) = earlier_slot(record, facts).filter(|_| is_given_up) else { return false };
+    let Some(target) = earlier::find(record, facts).filter(|_| is_given_up) else { return false };
     let reason = if is_final {
         format!("it was accepted, and later {reason}")
     } else {
@@ -44,19 +39,30 @@ pub(super) fn on_crash(
     };
     record.lineage = record.lineage_of(slot);
     record.crashes = Some(Crashes { slot, count, at });
-    record.fallback = Some(FailedRelease { release, reason, at, is_denied: true });
-    record.good = earlier;
+    earlier::return_to(record, target, FailedRelease { release, reason, at, is_denied: true });
     true
 }
 
-/// Returns the slot of the newest earlier release that can read the data. One that is more than a step back must have
-/// the same Kubernetes, which cannot go back by several versions.
-fn earlier_slot(record: &BootRecord, facts: &BootFacts) -> Option<BootSlot> {
-    let failed = record.content.get(&record.good)?;
-    let (lineage, left) = (record.lineage_of(record.good), [failed.release.digest]);
-    lineage.without(&left).enumerate().find_map(|(skipped, release)| {
-        let slot = record.find(&release).filter(|slot| record.supports(*slot, facts.data_level))?;
-        let kubelet = record.content[&slot].programs.get(KUBELET);
-        (skipped == 0 || kubelet == failed.programs.get(KUBELET)).then_some(slot)
-    })
+/// Undoes the last fallback if this crash continues the row that has caused it. Then the machine is at fault, and once
+/// it is repaired, the node must run what the cluster has accepted.
+fn undo_fallback(record: &mut BootRecord, at: UnixMillis) -> bool {
+    let good = record.good;
+    let fallback = record.fallback.as_ref().filter(|_| record.earlier_musterd(good).is_some());
+    let borrowed_at = fallback.map(|fallback| fallback.at);
+    let is_cause = |row: &mut Crashes| row.slot != good || Some(row.at) == borrowed_at;
+    let Some(row) = record.crashes.take_if(is_cause) else { return false };
+    let probation = if row.count >= MAX_CRASHES { CRASH_INTERVAL } else { SHORT_PROBATION };
+    let failed = record.content.get(&row.slot).filter(|failed| failed.is_proven);
+    let Some(failed) = failed.filter(|_| at.abs_diff(row.at) < probation) else { return false };
+    if failed.musterd().is_none() {
+        record.crashes = Some(Crashes { slot: row.slot, count: 0, at });
+    }
+    (record.good, record.fallback) = (row.slot, None);
+    record.reinstate(row.slot);
+    true
+}
+
+/// Returns true for a while after both images have crashed. Each further comparison would cost two reboots.
+fn is_excused(record: &BootRecord, at: UnixMillis) -> bool {
+    record.crashes.is_some_and(|row| row.count == 0 && at.abs_diff(row.at) < CRASH_INTERVAL)
 }

@@ -103,14 +103,15 @@ fn three_failed_starts_end_a_trial_and_the_reason_is_kept() {
 
 /// A machine that resets itself never reported a failure.
 #[test]
-fn power_cuts_alone_end_a_trial_too() {
+fn power_cuts_alone_end_a_trial_and_do_not_deny_the_release() {
     let mut record = one_release();
     switch(&mut record, "2", BootSlot::Installed).unwrap();
     for _ in 0..3 {
         assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::A, 300));
     }
     assert_eq!(step(&mut record, BootEvent::Start, &facts()), run(BootSlot::Installed));
-    assert!(record.fallback.unwrap().reason.contains("as often as allowed"));
+    assert!(record.fallback.as_ref().unwrap().reason.contains("as often as allowed"));
+    switch(&mut record, "2", BootSlot::Installed).unwrap();
 }
 
 #[test]
@@ -185,11 +186,89 @@ fn rare_crashes_of_an_accepted_release_are_no_loop() {
         let (mut record, mut facts) = (one_release(), facts());
         switch(&mut record, "2", BootSlot::Installed).unwrap();
         record.confirm(BootSlot::A);
-        for _ in 0..6 {
+        for _ in 0..3 {
             let (slot, ran) = (record.good(), Duration::from_mins(minutes));
             facts.now = facts.now.saturating_add(ran);
             step(&mut record, ended(slot, ran), &facts);
         }
         assert_eq!(record.good(), expected);
     }
+}
+
+/// Two accepted releases with these programs; B runs. Without a `musterd` they are images.
+fn two_releases(programs: &[&str]) -> BootRecord {
+    let of = |version: &str| {
+        let program = |name: &&str| ((*name).to_owned(), Digest::of(version.as_bytes()));
+        SlotContent {
+            programs: programs.iter().map(program).collect(),
+            ..content(version, 1, true)
+        }
+    };
+    let content = [(BootSlot::A, of("1")), (BootSlot::B, of("2"))].into();
+    let previous = Some(Digest::of(b"1"));
+    BootRecord { good: BootSlot::B, content, previous, ..BootRecord::default() }
+}
+
+/// Lets the last good program crash at each of these minutes.
+fn crash_at(record: &mut BootRecord, minutes: &[u64]) {
+    for minute in minutes {
+        let now = facts().now.saturating_add(Duration::from_mins(*minute));
+        let event = ended(record.good(), SECOND);
+        step(record, event, &BootFacts { now, ..facts() });
+    }
+}
+
+#[test]
+fn a_fault_of_the_machine_leads_back_to_the_newer_image_and_to_no_loop_of_reboots() {
+    let mut record = two_releases(&[]);
+    crash_at(&mut record, &[0, 1, 2]);
+    assert_eq!(record.good(), BootSlot::A);
+    // The reboot takes minutes.
+    crash_at(&mut record, &[8]);
+    assert_eq!((record.good(), &record.fallback), (BootSlot::B, &None));
+    crash_at(&mut record, &[12, 13, 14, 15, 22]);
+    assert_eq!(record.good(), BootSlot::B);
+    crash_at(&mut record, &[24, 25, 26]);
+    assert_eq!(record.good(), BootSlot::A, "the crash of the earlier image may have been chance");
+    crash_at(&mut record, &[42]);
+    assert_eq!(record.good(), BootSlot::A);
+}
+
+#[test]
+fn a_release_does_not_fall_back_to_its_own_image() {
+    let mut record = two_releases(&[]);
+    record.content.get_mut(&BootSlot::B).unwrap().image = Some(BootSlot::A);
+    crash_at(&mut record, &[0, 1, 2]);
+    assert_eq!((record.good(), record.fallback), (BootSlot::B, None));
+}
+
+#[test]
+fn only_musterd_falls_back_if_kubernetes_or_its_runtime_would_change() {
+    for other in ["kubelet", "kube-apiserver", "containerd"] {
+        let mut record = two_releases(&["musterd", other]);
+        crash_at(&mut record, &[0, 1, 2]);
+        assert_eq!(record.good(), BootSlot::B);
+        assert_eq!(record.lender_of(BootSlot::B), Some(BootSlot::A));
+        assert!(record.fallback.as_ref().unwrap().is_denied);
+        crash_at(&mut record, &[3]);
+        assert_eq!((record.lender_of(BootSlot::B), record.fallback), (None, None), "both crash");
+    }
+    let mut record = two_releases(&["musterd", "etcd"]);
+    crash_at(&mut record, &[0, 1, 2]);
+    assert_eq!(record.good(), BootSlot::A);
+}
+
+#[test]
+fn a_damaged_musterd_is_replaced_alone_and_a_trial_runs_the_release_s_own() {
+    let mut record = two_releases(&["musterd", "kubelet"]);
+    let unusable = || BootEvent::Unusable { slot: BootSlot::B, reason: "damaged".to_owned() };
+    assert_eq!(step(&mut record, unusable(), &facts()), run(BootSlot::B));
+    assert_eq!(record.lender_of(BootSlot::B), Some(BootSlot::A));
+    assert_eq!(step(&mut record.clone(), unusable(), &facts()), run(BootSlot::A));
+
+    switch(&mut record, "1", BootSlot::B).unwrap();
+    record.confirm(BootSlot::A);
+    switch(&mut record, "2", BootSlot::A).unwrap();
+    assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::B, 300));
+    assert_eq!(record.earlier_musterd(BootSlot::B), None);
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_boot::{BootSlot, Digest, EarlierRelease, TrialLimits};
+use muster_boot::{BootSlot, Digest, EarlierRelease, ReleaseProgram, TrialLimits};
 
 use crate::machine::{GOOD, TestMachine};
 
@@ -52,11 +52,14 @@ fn a_refusal_to_start_is_a_fallback_unless_the_earlier_release_refuses_too() {
 
 #[test]
 fn a_fault_of_the_machine_downgrades_nothing() {
-    let machine = upgraded(GOOD, "exit 75");
-    assert_exits(&machine, 75, 4);
+    for code in [74, 75] {
+        let machine = upgraded("exit 1", &format!("exit {code}"));
+        assert_exits(&machine, code, 4);
+        assert_eq!(machine.starts(), ["a"; 4]);
+    }
 
-    let machine = upgraded("exit 78", "exit 74");
-    assert_exits(&machine, 74, 4);
+    let machine = upgraded("exit 78", "exit 71");
+    assert_exits(&machine, 71, 4);
     assert_eq!(machine.starts(), ["a", "a", "a", "installed", "a"]);
     assert_eq!(machine.slots(BootSlot::A).status().unwrap().fallback, None);
 }
@@ -102,4 +105,41 @@ fn a_damaged_lineage_leaves_one_step_back() {
     assert_exits(&machine, 70, 2);
     let _init = machine.start();
     machine.until_starts(&["b", "b", "b", "a"]);
+}
+
+#[test]
+fn an_unreadable_feature_level_prevents_the_fallback() {
+    let machine = upgraded("exit 1", "exit 70");
+    fs::write(machine.path("state/format"), [0xff]).unwrap();
+    assert_exits(&machine, 70, 4);
+    assert_eq!(machine.starts(), ["a"; 4]);
+}
+
+#[test]
+fn a_slot_with_kubernetes_borrows_the_earlier_musterd_and_keeps_it_through_the_next_installation() {
+    let machine = TestMachine::with_installed("exit 1");
+    accept(&machine, (BootSlot::Installed, BootSlot::A), "exit 75");
+    accept(&machine, (BootSlot::A, BootSlot::B), "exit 70");
+    let path = machine.path("release");
+    let digest = Digest::of_file(&path).unwrap();
+    let kubelet = ReleaseProgram { name: "kubelet".to_owned(), path, digest };
+    machine.slots(BootSlot::B).complete(&[(kubelet, 0..u64::MAX)]).unwrap();
+    assert_exits(&machine, 70, 2);
+    assert_exits(&machine, 75, 1);
+    machine.install(BootSlot::B, ": third");
+    assert_exits(&machine, 75, 1);
+    machine.slots(BootSlot::B).reinstate().unwrap();
+    assert_exits(&machine, 70, 1);
+    assert_eq!(machine.starts(), ["b"; 6]);
+}
+
+#[test]
+fn no_crash_undoes_a_fallback_that_a_rollback_has_confirmed() {
+    let machine = upgraded("[ -e \"$0.crashes\" ] && exit 1; exit 75", "exit 70");
+    assert_exits(&machine, 70, 2);
+    assert_exits(&machine, 75, 1);
+    machine.slots(BootSlot::Installed).keep_fallback().unwrap();
+    fs::write(machine.path("musterd.crashes"), "").unwrap();
+    assert_exits(&machine, 1, 2);
+    assert_eq!(machine.starts()[3..], ["installed"; 3]);
 }

@@ -6,14 +6,13 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use muster_boot::{
-    BootAction, BootEvent, BootFacts, BootSlot, Digest, IMAGE_SLOT, InitEnvironment, MUSTERD,
-    OTHER_IMAGE, SlotDirectory, kill_with_parent, state_format, step,
+    BootAction, BootEvent, BootFacts, BootRecord, BootSlot, Digest, IMAGE_SLOT, InitEnvironment,
+    OTHER_IMAGE, SlotDirectory, SlotError, kill_with_parent, state_format, step,
 };
-use muster_types::FeatureLevel;
 use muster_types::error::chain;
 
 use crate::args::GuardArgs;
-use crate::child::{self, ChildExit, NOT_STARTED, UNFIT};
+use crate::child::{self, ChildExit, DISK_FAILED, NOT_STARTED, UNFIT};
 use crate::report::report;
 use crate::signals::SignalHandlers;
 
@@ -101,7 +100,11 @@ impl BootGuard {
             };
         }
         // If the fallback was undone, the earlier release must not decide whether the service is started again.
-        Ok(given_up.filter(|(slot, _)| self.is_good(*slot)).map_or(code, |(_, code)| code))
+        let is_undone = |slot| {
+            let record = self.slots.read();
+            record.is_ok_and(|it| it.good() == slot && it.earlier_musterd(slot).is_none())
+        };
+        Ok(given_up.filter(|(slot, _)| is_undone(*slot)).map_or(code, |(_, code)| code))
     }
 
     fn is_good(&self, slot: BootSlot) -> bool {
@@ -111,16 +114,16 @@ impl BootGuard {
     /// Returns an exit code if the machine or its configuration has ended the last good program. Writes nothing.
     fn exit_without_fallback(&mut self, code: u8, event: &BootEvent) -> io::Result<Option<u8>> {
         if code != UNFIT {
-            return Ok((code == NOT_STARTED).then_some(code));
+            return Ok(matches!(code, NOT_STARTED | DISK_FAILED).then_some(code));
         }
         // The other image cannot be asked, and `node.yaml` is the likelier cause: the maintenance mode can replace it.
         if self.image.is_some() {
             return Ok(Some(code));
         }
         let mut copy = self.slots.read().unwrap_or_default();
-        let BootAction::Run { slot, .. } = step(&mut copy, event.clone(), &self.facts()) else {
-            return Ok(None);
-        };
+        let next = self.facts().map(|facts| step(&mut copy, event.clone(), &facts));
+        let Ok(BootAction::Run { slot, .. }) = next else { return Ok(None) };
+        let slot = copy.lender_of(slot).unwrap_or(slot);
         report(&format!("checking whether the musterd in slot {slot} would start"));
         Ok(match self.run_slot(slot, Some(CHECK_TIMEOUT), RunMode::Check)? {
             ChildExit::Requested { code } | ChildExit::Failed { code: code @ UNFIT, .. } => {
@@ -130,11 +133,13 @@ impl BootGuard {
         })
     }
 
-    /// Decides by the boot record. If that cannot be read or written, the last good program runs
+    /// Decides by the boot record. If an input cannot be read, or the record written, the last good program runs
     /// (`must_run`), because an attempt that is not on disk could be repeated indefinitely.
     fn decide(&self, event: BootEvent, must_run: bool) -> BootAction {
-        let facts = self.facts();
-        match self.slots.update(|record| step(record, event, &facts)) {
+        let decided = self.facts().and_then(|facts| {
+            self.slots.update(|record| self.step_and_link(record, event, &facts)).flatten()
+        });
+        match decided {
             Ok(action) => action,
             Err(error) => {
                 report(&chain(&error));
@@ -145,16 +150,32 @@ impl BootGuard {
         }
     }
 
-    fn facts(&self) -> BootFacts {
+    /// Changes the record only once the slot has the program that it names.
+    fn step_and_link(
+        &self,
+        record: &mut BootRecord,
+        event: BootEvent,
+        facts: &BootFacts,
+    ) -> Result<BootAction, SlotError> {
+        let mut next = record.clone();
+        let action = step(&mut next, event, facts);
+        if next.earlier_musterd(next.good()) != record.earlier_musterd(next.good()) {
+            self.slots.link_earlier_musterd(&next, &self.args.program)?;
+        }
+        *record = next;
+        Ok(action)
+    }
+
+    fn facts(&self) -> Result<BootFacts, SlotError> {
         // Read only if it is compared: the file is large.
         let is_known =
             read_with_retries(|| self.slots.read()).is_ok_and(|record| record.knows_installed());
         let installed = is_known.then(|| Digest::of_file(&self.args.program).ok()).flatten();
         let data_level =
-            read_with_retries(|| state_format::read_feature_level(&self.args.state_dir));
+            read_with_retries(|| state_format::read_feature_level(&self.args.state_dir))?;
         #[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
         let now = SystemTime::now().into();
-        BootFacts { now, data_level: data_level.unwrap_or(FeatureLevel::FIRST), installed }
+        Ok(BootFacts { now, data_level, installed })
     }
 
     fn run_slot(
@@ -165,12 +186,10 @@ impl BootGuard {
     ) -> io::Result<ChildExit> {
         let program = match slot {
             _ if slot == BootSlot::Installed || self.image.is_some() => self.args.program.clone(),
-            slot => {
-                if let Err(error) = read_with_retries(|| self.slots.check_musterd(slot)) {
-                    return Ok(ChildExit::unusable(slot, chain(&error)));
-                }
-                self.slots.program(slot, MUSTERD)
-            }
+            slot => match read_with_retries(|| self.slots.checked_musterd(slot)) {
+                Ok(program) => program,
+                Err(error) => return Ok(ChildExit::unusable(slot, chain(&error))),
+            },
         };
         let environment = InitEnvironment {
             state_dir: self.args.state_dir.clone(),
