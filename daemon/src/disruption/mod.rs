@@ -6,6 +6,7 @@ mod drain;
 mod former_programs;
 mod job;
 pub mod kubernetes;
+mod later_stop;
 pub(crate) mod layer;
 mod left_releases;
 pub mod order;
@@ -129,7 +130,9 @@ impl DisruptionExecutor {
         is_ready: bool,
     ) -> DisruptReply {
         // Cancelled as a leader would do it. So a node that is going down already keeps its slot.
-        let is_forbidden = damaged_log::forbids(order, status);
+        let damage = damaged_log::forbids(order, status).then(|| damaged_log::REFUSAL.to_owned());
+        let refusal = damage.or_else(|| later_stop::refusal(order, orders));
+        let is_forbidden = refusal.is_some();
         let drain = if is_forbidden { Drain::Cancelled } else { order.drain };
         let order = &Order { drain, ..order.clone() };
         let progress = match &order.kind {
@@ -139,6 +142,10 @@ impl DisruptionExecutor {
             OrderKind::AwaitUpdater if is_forbidden => DisruptionProgress::Cancelled,
             OrderKind::RestartNode if self.is_new(order) => self.restart_node(order),
             OrderKind::AwaitUpdater | OrderKind::RestartNode => DisruptionProgress::Done,
+            // Even after the restart: nobody attends a rollout that would wait for the stopped unit.
+            OrderKind::RestartUnit(_) if is_forbidden && order.is_automatic => {
+                DisruptionProgress::Cancelled
+            }
             OrderKind::RestartUnit(unit) => self.restart_unit(order, unit, status, orders),
             OrderKind::Upgrade(switch) => {
                 self.switch(order, switch, None, status, orders, is_ready).await
@@ -167,8 +174,8 @@ impl DisruptionExecutor {
         let (result, failure) = match progress {
             DisruptionProgress::Working => (Outcome::Unspecified, String::new()),
             DisruptionProgress::Done => (Outcome::Done, String::new()),
-            DisruptionProgress::Cancelled if is_forbidden => {
-                (Outcome::Failed, format!("{NOT_DISRUPTED}: {}", damaged_log::REFUSAL))
+            DisruptionProgress::Cancelled if let Some(why) = &refusal => {
+                (Outcome::Failed, format!("{NOT_DISRUPTED}: {why}"))
             }
             DisruptionProgress::Cancelled => (Outcome::Failed, NOT_DRAINED.to_owned()),
             DisruptionProgress::Failed(why) => (Outcome::Failed, why),
@@ -310,7 +317,6 @@ impl DisruptionExecutor {
             release: switch.release,
             is_rollback: left.is_some(),
             left: left.cloned().unwrap_or_else(|| switch.release.into()),
-            is_new: self.is_new(order),
             verdict: switch.verdict.clone(),
             starts_twice: switch.starts_twice,
             deadline: switch.deadline,
@@ -319,7 +325,9 @@ impl DisruptionExecutor {
         if order.is_rollback && order.stage < UpgradeStage::Kubelets {
             return self.stages.proceed(order, status, orders).await;
         }
-        let readiness = match (switch.defers_restart, is_ready) {
+        // With a damaged log, the node would not start again.
+        let is_damaged = status.get(|node| node.log_damage.is_some());
+        let readiness = match (switch.defers_restart || is_damaged, is_ready) {
             (true, _) => TrialReadiness::OtherNodeWaits,
             (false, false) => TrialReadiness::ThisNodeWaits,
             (false, true) => TrialReadiness::Ready,
@@ -349,7 +357,7 @@ impl DisruptionExecutor {
                 info!(rollout = order.rollout(), unit = %name, "a rollout restarts a unit");
                 *last = Some(UnitRestart { attempt: order.attempt, pid });
                 orders.give_turn(name);
-                orders.restart(name);
+                orders.restart_or_start(name);
             }),
             UnitStep::Wait => DisruptionProgress::Working,
         }

@@ -22,6 +22,8 @@ pub struct Order {
     pub instance: u64,
     /// Whether the node may go on. An order without a drain and without a gate lets it.
     pub drain: Drain,
+    /// No operator has asked for the rollout.
+    pub is_automatic: bool,
     pub kind: OrderKind,
 }
 
@@ -110,6 +112,7 @@ impl From<&DisruptRequest> for Order {
             attempt: (request.rollout, request.granted_ms),
             instance: request.instance,
             drain,
+            is_automatic: request.is_automatic,
             kind,
         }
     }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::call_flag::CallFlag;
 use super::job::Attempt;
 use super::order::{Order, OrderKind};
-use super::{DisruptionExecutor, DisruptionProgress};
+use super::{DisruptionExecutor, DisruptionProgress, later_stop};
 use crate::process::clock;
 use crate::releases::NodeReleases;
 use crate::status::LocalNode;
@@ -85,7 +85,12 @@ impl Participant {
         let mut health = self.health();
         self.call_flag.show_in(&mut health);
         if let Some(planned) = request.planned.as_ref().map(Order::from) {
-            let progress = self.executor.prepare(&planned, &self.node.status).await;
+            // The cluster does not begin an upgrade that the node would give up.
+            let converges = planned.is_automatic && matches!(planned.kind, OrderKind::Upgrade(_));
+            let progress = match later_stop::refusal(&planned, &self.node.orders) {
+                Some(why) if converges => DisruptionProgress::Failed(why),
+                _ => self.executor.prepare(&planned, &self.node.status).await,
+            };
             self.preparation.keep(planned.attempt, &progress);
             show_preparation(progress, &mut health);
             if let OrderKind::Upgrade(switch) = &planned.kind {

@@ -150,11 +150,11 @@ impl Stages {
             node.kubernetes.specs.is_some().then(|| processes.collect::<Processes>())
         });
         let Some(processes) = processes else { return Ok(DisruptionProgress::Working) };
-        let restart_with = |stage| {
+        let restart_with = |stage, restart: fn(&UnitOrders, UnitName)| {
             (self.select)(stage)?;
             for unit in processes.keys() {
                 orders.give_turn(*unit);
-                orders.restart(*unit);
+                restart(orders, *unit);
             }
             anyhow::Ok(())
         };
@@ -164,7 +164,7 @@ impl Stages {
                 if let Some(previous) = previous {
                     previous.provide(&self.paths.state_dir)?;
                 }
-                restart_with(order.stage)?;
+                restart_with(order.stage, UnitOrders::restart_or_start)?;
                 info!(stage = order.stage.as_str(), "units restart with other programs");
                 let (attempt, before) = (order.attempt, processes);
                 *trial = Some(StageTrial { attempt, begun: now, before, failure: None });
@@ -176,7 +176,7 @@ impl Stages {
                 Ok(DisruptionProgress::Done)
             }
             StageAction::FallBack(reason) => {
-                restart_with(reached)?;
+                restart_with(reached, UnitOrders::restart)?;
                 warn!(stage = order.stage.as_str(), reason, "units undo their stage");
                 let units: Vec<_> = processes.keys().map(|unit| unit.as_str()).collect();
                 let programs = if order.is_rollback { "release" } else { "former programs" };
@@ -218,7 +218,6 @@ mod tests {
             release: Digest::of(b""),
             is_rollback: false,
             left: Digest::of(b"").into(),
-            is_new: true,
             verdict: Open,
             starts_twice: false,
             deadline,

@@ -57,6 +57,7 @@ use muster_types::pod_network::PodNetworkSettings;
 use muster_types::{ClusterId, NodeId, NodeName, Role};
 use muster_units::units::ProgramVersion;
 use muster_units::units::UnitName;
+use muster_units::units::etcd::dir::EtcdDir;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -79,6 +80,7 @@ use crate::config::unit_turn::UnitTurn;
 use crate::controller::Runtime;
 use crate::disruption::kubernetes::select_programs;
 use crate::disruption::participant::Participant;
+use crate::machine::state_dir::StateDir;
 use crate::pki::kubernetes_keys::NodeKeys;
 use crate::process::tasks::CriticalTasks;
 use crate::raft::RaftGroup;
@@ -446,7 +448,8 @@ impl KubernetesController {
             if let Some(group) =
                 self.status.reader().group().filter(|_| name.as_str() == API_SERVER)
             {
-                controllers.spawn("etcd-alarms", corrupt_etcd::run(group.clone(), sender));
+                let etcd = EtcdDir::new(StateDir::etcd_in(&self.node.paths.state_dir));
+                controllers.spawn("etcd-alarms", corrupt_etcd::run(group.clone(), etcd, sender));
                 let floating = FloatingAddressController {
                     name: self.node.name.clone(),
                     group,
@@ -545,10 +548,9 @@ async fn follow_spec(
             specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
             // Only a start reads the authorities, which may have changed while this node was off.
             if std::mem::take(&mut uses_saved) {
-                let units = [KUBELET, PROXY].map(UnitName::new).into_iter();
-                units
-                    .filter(|unit| !orders.watch(*unit).get().is_stopped)
-                    .for_each(|unit| orders.restart(unit));
+                for unit in [KUBELET, PROXY] {
+                    orders.restart(UnitName::new(unit));
+                }
             }
             let spec = Arc::clone(&specs.borrow());
             source.save(&spec).await;

@@ -107,6 +107,7 @@ fn order(
         rollout: rollout.id.0,
         granted_ms: node.since.as_millis(),
         trial_ms: whole_millis(settle.as_duration() + deadline.as_duration() + TRIAL_MARGIN),
+        is_automatic: rollout.converges || rollout.disruption == Disruption::RestartKubelet,
         ..DisruptRequest::default()
     };
     let action = match &rollout.disruption {

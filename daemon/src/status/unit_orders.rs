@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use muster_messages::operator::ControlUnitRequest;
 use muster_messages::operator::control_unit_request::Action;
 use muster_state::rollout::SlotOperation;
+use muster_types::LogIndex;
 use muster_units::units::UnitName;
 use tokio::sync::watch;
 
@@ -24,6 +25,8 @@ pub(crate) fn disruption_of(request: &ControlUnitRequest) -> Option<SlotOperatio
 pub struct UnitOrder {
     /// The unit must not run.
     pub is_stopped: bool,
+    /// If an operator has stopped it: the index of the Raft log at that time.
+    pub stopped_at: Option<LogIndex>,
     /// No operator has stopped it: the machine goes down.
     pub is_final: bool,
     /// Number of restarts that operators have ordered.
@@ -37,14 +40,20 @@ pub struct UnitOrder {
 pub struct UnitOrders(watch::Sender<BTreeMap<UnitName, UnitOrder>>);
 
 impl UnitOrders {
-    /// Lets the unit run.
+    /// Lets the unit run, whoever has stopped it. Only for an operator's command that is later than any stop.
     pub fn start(&self, unit: UnitName) {
-        self.change(unit, |order| order.is_stopped = false);
+        self.change(unit, |order| (order.is_stopped, order.stopped_at) = (false, None));
     }
 
     /// Stops the unit until it is started.
-    pub fn stop(&self, unit: UnitName) {
-        self.change(unit, |order| order.is_stopped = true);
+    pub fn stop(&self, unit: UnitName, at: LogIndex) {
+        self.change(unit, |order| (order.is_stopped, order.stopped_at) = (true, Some(at)));
+    }
+
+    /// Returns the units that operators have stopped, each with [`UnitOrder::stopped_at`].
+    pub fn stops(&self) -> Vec<(UnitName, LogIndex)> {
+        let orders = self.0.borrow();
+        orders.iter().filter_map(|(unit, order)| Some((*unit, order.stopped_at?))).collect()
     }
 
     /// Stops the unit because the machine goes down.
@@ -52,10 +61,15 @@ impl UnitOrders {
         self.change(unit, |order| (order.is_stopped, order.is_final) = (true, true));
     }
 
-    /// Restarts the unit. Starts it if it was stopped.
+    /// Restarts the unit. A stopped one stays so.
     pub fn restart(&self, unit: UnitName) {
+        self.change(unit, |order| order.restarts += 1);
+    }
+
+    /// Restarts the unit, or [starts](Self::start) it.
+    pub fn restart_or_start(&self, unit: UnitName) {
         self.change(unit, |order| {
-            order.is_stopped = false;
+            (order.is_stopped, order.stopped_at) = (false, None);
             order.restarts += 1;
         });
     }
@@ -103,17 +117,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn nothing_automatic_undoes_the_stop_of_an_operator() {
+        let (etcd, orders) = (UnitName::new("etcd"), UnitOrders::default());
+        orders.stop(etcd, LogIndex(7));
+        orders.restart(etcd);
+        assert!(orders.watch(etcd).get().is_stopped);
+        assert_eq!(orders.stops(), [(etcd, LogIndex(7))]);
+    }
+
+    #[test]
     fn an_order_stands_until_the_next_one() {
         let etcd = UnitName::new("etcd");
         let orders = UnitOrders::default();
         let mut watcher = orders.watch(etcd);
         assert_eq!(watcher.get(), UnitOrder::default());
-        orders.stop(etcd);
+        orders.stop(etcd, LogIndex(7));
         assert!(watcher.changed().now_or_never().is_some());
-        assert_eq!(watcher.get(), UnitOrder { is_stopped: true, ..UnitOrder::default() });
-        orders.restart(etcd);
+        assert!(watcher.get().is_stopped);
+        orders.restart_or_start(etcd);
         assert_eq!(watcher.get(), UnitOrder { restarts: 1, ..UnitOrder::default() });
-        orders.stop(etcd);
+        orders.stop(etcd, LogIndex(7));
         orders.start(etcd);
         assert_eq!(watcher.get(), UnitOrder { restarts: 1, ..UnitOrder::default() });
         assert!(watcher.changed().now_or_never().is_none());

@@ -101,6 +101,12 @@ const GATES: FeatureLevel = FeatureLevel(6);
 /// The level from which a node that stops itself leaves its reason with the cluster.
 pub const STOP_REASONS: FeatureLevel = FeatureLevel(7);
 
+/// A removed control-plane node erases its keys, and confirms that.
+pub const KEY_ERASURE: FeatureLevel = FeatureLevel(7);
+
+/// The level from which the last aborted restart of a kubelet stays listed.
+pub const KEPT_ABORTS: FeatureLevel = FeatureLevel(7);
+
 /// The level from which the cluster notices and repairs restored disks.
 pub const ONE_HISTORY: FeatureLevel = FeatureLevel(7);
 
@@ -115,7 +121,7 @@ impl ObservedEvent {
             Self::Maintenance { .. } | Self::Healing { .. } => FeatureLevel(6),
             Self::PodsWithdrawn { .. } | Self::PodsRestored { .. } => FAST_FAILOVER,
             Self::NodeStopped { .. } => STOP_REASONS,
-            Self::NewerData => ONE_HISTORY,
+            Self::NewerData | Self::EtcdDiffered => ONE_HISTORY,
             _ => EVENTS,
         }
     }
@@ -128,6 +134,8 @@ impl Command {
         match self {
             Self::Once(once) => once.command.feature_level().max(REQUEST_IDS),
             Self::SetFirstReleaseKeys(_) => FIRST_RELEASE_KEYS,
+            Self::Remove(remove) if remove.erases_keys => KEY_ERASURE,
+            Self::DeclareDestroyed(declare) if matches!(declare.by, AuditActor::Node(_)) => KEY_ERASURE,
             Self::Remove(RemoveMember { by: AuditActor::RemoteOperator(_), .. })
             | Self::CreateToken(CreateToken { by: AuditActor::RemoteOperator(_), .. })
             | Self::RevokeToken(RevokeToken { by: AuditActor::RemoteOperator(_), .. })

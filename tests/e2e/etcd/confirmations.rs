@@ -4,12 +4,14 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::{ControlUnitRequest, RemoveNodeRequest};
+use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::{CommandOutput, binary};
-use muster_tests::lab::inside;
+use muster_tests::lab::{inside, run};
 use muster_tests::operator::OperatorCredentials;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
@@ -93,8 +95,81 @@ fn etcd_loses_its_majority_only_if_that_was_stated() {
             .filter_map(|line| line.split("node cp-3").nth(1))
             .map(str::trim)
             .collect();
-        ensure!(outcomes.ends_with(&["begun", "ok"]), "{audit}");
+        let [.., begun, "ok"] = outcomes[..] else { bail!("{audit}") };
+        ensure!(begun.contains(loss) && begun.ends_with("begun"), "{audit}");
         ensure!(cluster.etcd_get("kept")? == "yes", "a write is lost");
+        Ok(())
+    });
+}
+
+/// The bug: once it had begun, the command accepted any loss.
+#[test]
+fn a_forced_removal_stops_if_another_member_fails_meanwhile() {
+    scenario("growing-loss", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        for name in ["cp-2", "cp-3"] {
+            eventually("a stop", || {
+                cluster.run(&format!("service stop etcd -n {name} --yes"))?.success()
+            })?;
+        }
+        let loss = "until the return of cp-2;";
+        cluster.until_shown("node remove cp-3 --force --dry-run -o json", loss)?;
+        let host = &cluster.node("cp-1").host;
+        let is_etcd =
+            |pid: &u32| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|it| it == b"etcd\n");
+        let etcd = host.pids()?.into_iter().find(is_etcd).context("no etcd")?.to_string();
+        let mut follow = cluster.operator.client(binary("musterctl")?);
+        follow.args(["audit", "-f", "--endpoint", &host.ip().to_string()]);
+        follow.env("MUSTER_CONFIG", cluster.operator.dir().join("contexts"));
+        let audit = cluster.operator.spawn(follow, "audit")?;
+        let shows = |text: &str| {
+            let deadline = Instant::now() + HEALTHY;
+            while !fs::read_to_string(audit.log())?.contains(text) {
+                ensure!(Instant::now() < deadline, "the audit log lacks {text}");
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            Ok(())
+        };
+        shows("stop-unit")?;
+        // etcd has no leader, so the first step takes seconds.
+        let removal = std::thread::scope(|scope| {
+            let failure =
+                scope.spawn(|| shows("remove-node").and_then(|()| run("kill", &["-STOP", &etcd])));
+            let removal = cluster.run("node remove cp-3 --force --yes --timeout 1m");
+            failure.join().expect("it does not panic").and(removal)
+        })?;
+        run("kill", &["-CONT", &etcd])?;
+        let members = cluster.members()?;
+        ensure!(members["members"][2]["name"] == "cp-3", "{removal:?} {members}");
+        ensure!(removal.failure(1)?.contains("now has another cost"));
+
+        // The bug: without a quorum, the restart of a stopped member needed a confirmation.
+        for name in ["cp-2", "cp-3"] {
+            eventually("a restart", || {
+                cluster.run(&format!("service restart etcd -n {name}"))?.success()
+            })?;
+        }
+        cluster.until_healthy()
+    });
+}
+
+/// The bug: the preview left out the member of a removed node, and promised a majority.
+#[test]
+fn the_preview_of_a_stop_counts_a_lost_member() {
+    scenario("lost-voter", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        // Without a quorum, etcd cannot remove the lost member.
+        eventually("the stop", || cluster.run("service stop etcd -n cp-2 --yes")?.success())?;
+        cluster.kill("cp-3")?;
+        fs::remove_dir_all(cluster.node("cp-3").host.dir().join("state/etcd/g0"))?;
+        cluster.start("cp-3")?;
+        cluster.until_members("the loss", |listed| listed["members"][2]["etcd"] == "lost")?;
+        let refused = cluster.run("service stop etcd -n cp-2")?.failure(2)?;
+        ensure!(refused.contains("of 3 members"), "{refused}");
         Ok(())
     });
 }
@@ -156,7 +231,12 @@ fn force_removes_no_voter_that_raft_needs_next_to_an_unknown_one() {
 fn another_loss_is_refused(cluster: &LabCluster) -> Result<()> {
     let (operator, node) = (OperatorCredentials::of(cluster)?, cluster.node("cp-1").host.address());
     let confirmed_loss = "etcd will have no majority until the return of cp-4".to_owned();
-    let request = RemoveNodeRequest { node: "cp-3".to_owned(), force: true, confirmed_loss };
+    let request = RemoveNodeRequest {
+        node: "cp-3".to_owned(),
+        force: true,
+        confirmed_loss,
+        accepted_cost: None,
+    };
     eventually("the refusal of another loss", || {
         let reply = inside(&cluster.operator, || async {
             Ok(operator.connect(node).await?.remove_node(request.clone()).await)
@@ -255,5 +335,6 @@ fn stop_of(node: &str) -> ControlUnitRequest {
         unit: "etcd".to_owned(),
         action: Action::Stop.into(),
         keep_majority_without: vec![node.to_owned()],
+        log_index: 0,
     }
 }

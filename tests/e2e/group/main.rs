@@ -9,6 +9,7 @@ mod convergence;
 mod copied_members;
 mod exactly_once;
 mod failures;
+mod later_commands;
 mod migration;
 mod one_lock;
 mod partitions;

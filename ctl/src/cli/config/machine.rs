@@ -14,6 +14,7 @@ use muster_types::{ConfigFiles, NodeName, Role};
 use serde_json::{Value, json};
 
 use super::fetch::{StoredFiles, name_and_role};
+use super::old_values;
 use super::options::ApplyOptions;
 use super::patch::{base, checked};
 use super::removals::NodeFileValues;
@@ -25,11 +26,12 @@ use super::talos::layer::{Layer, LayerError, apply_keeping_directives};
 use super::talos::merge::{merge, remove_directives, yaml};
 use super::talos::settings::{self, Fields, nest};
 use crate::cli::config_files::reject_blanks;
+use crate::cli::confirm::{ConfirmError, has_terminal};
 use crate::cli::failure::CommandFailure;
 use crate::cli::secret_sources::{SecretSources, SecretsOption};
 use crate::client::{ApiClient, CallError};
 use crate::output::{Printer, print_notice, print_notices};
-use muster_types::text::short_lines;
+use muster_types::text::{short_lines, short_list};
 
 /// Patch the configuration of the nodes of --node, or of all, as talosctl does: lists are appended to
 #[derive(Debug, Args)]
@@ -135,7 +137,27 @@ pub(crate) async fn apply_to_members(
     for line in &change.kept {
         print_notice(line);
     }
+    if change.is_wider && !options.is_confirmed() {
+        let old = old_values::find(api, &before.files, &change.files).await?;
+        report_old_values(&old, &options)?;
+    }
     change.send(api, &options, out).await
+}
+
+/// Fails if a document sets old values again, and no question will follow. A terminal gets one for any change of `cluster`.
+fn report_old_values(paths: &[String], options: &ApplyOptions) -> Result<(), ConfirmError> {
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let reason = format!(
+        "for all nodes, the document may set an earlier value of {} again (`musterctl config history`)",
+        short_list(paths)
+    );
+    if !options.dry_run && !has_terminal() {
+        return Err(ConfirmError::NoTerminal { reason });
+    }
+    print_notice(&reason);
+    Ok(())
 }
 
 /// Returns the findings with this result, each once, in the order of the files.

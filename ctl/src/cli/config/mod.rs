@@ -14,6 +14,7 @@ mod for_releases;
 mod history;
 mod import;
 mod machine;
+mod old_values;
 mod options;
 mod patch;
 mod removals;

@@ -37,6 +37,8 @@ pub(super) enum RolloutError {
     Paused { reason: String, advice: String },
     #[error("the rollout has ended without {}", .nodes.join(", "))]
     Incomplete { nodes: Vec<String> },
+    #[error("rollout {id} was aborted\ntry: musterctl audit")]
+    Aborted { id: u64 },
     #[error("the cluster no longer has rollout {id}\ntry: musterctl audit")]
     Unlisted { id: u64 },
 }
@@ -88,7 +90,8 @@ pub(super) async fn follow(
         failing_since = None;
         first = first.or_else(|| rollouts.last().cloned());
         let last = first.as_ref().and_then(|first| find(rollouts, first)).cloned();
-        // Without `started`, it may be the automatic restart of a kubelet. That is not listed after its end.
+        // Without `started`, it may be the automatic restart of a kubelet. That is listed after its end only
+        // if it was aborted.
         if let (None, Some(started)) = (&last, &started) {
             return Err(RolloutError::Unlisted { id: started.id }.into());
         }
@@ -149,7 +152,14 @@ fn end(rollout: &Rollout, goal: Goal) -> Option<Result<(), RolloutError>> {
     }
     let left = rollout.nodes.iter().filter(|node| node.progress() != Progress::Done);
     let nodes: Vec<_> = left.map(|node| node.name.clone()).collect();
-    Some(if nodes.is_empty() { Ok(()) } else { Err(RolloutError::Incomplete { nodes }) })
+    Some(if !nodes.is_empty() {
+        Err(RolloutError::Incomplete { nodes })
+    } else if rollout.phase() == Phase::Aborted {
+        // Further stages or phases may have been due.
+        Err(RolloutError::Aborted { id: rollout.id })
+    } else {
+        Ok(())
+    })
 }
 
 #[cfg(test)]

@@ -126,7 +126,7 @@ impl Restart {
         if let Some(members) = loss.as_ref().and_then(EtcdLoss::several_of_a_healthy_etcd) {
             return Err(SeveralMembers(members.join(",")).into());
         }
-        match loss.as_ref().filter(|loss| !loss.leaves_majority()) {
+        match loss.as_ref().filter(|loss| loss.is_outage()) {
             Some(loss) if self.yes => print_notice(&loss.to_string()),
             Some(loss) => {
                 let question = format!("{loss}\nRestart etcd on {}?", loss.nodes());
@@ -172,7 +172,8 @@ async fn control(
         None => Vec::new(),
     };
     // A second restart of a unit is harmless, and the others change nothing.
-    let request = ControlUnitRequest { unit, action: action.into(), keep_majority_without };
+    let request =
+        ControlUnitRequest { unit, action: action.into(), keep_majority_without, log_index: 0 };
     let NodeAnswers { answers, failures } =
         api.on_each_node(what, async |api| api.control_unit(what, request.clone()).await).await?;
     let unfinished = |(node, reply): &(String, ControlUnitReply)| {

@@ -7,6 +7,7 @@ use muster_messages::operator as wire;
 use muster_messages::operator::control_unit_request::Action;
 use muster_messages::operator::unit::Phase;
 use muster_state::feature_level::SLOT_HOLDS;
+use muster_types::LogIndex;
 use muster_units::units::{UnitName, UnitPhase};
 use tokio::time::timeout;
 use tonic::Status;
@@ -61,12 +62,12 @@ impl NodeCalls {
                 |_, now| now.status.pid.is_some()
             }
             Action::Stop => {
-                self.node.orders.stop(name);
+                self.node.orders.stop(name, LogIndex(request.log_index));
                 |_, now| now.blocked.is_some() && now.status.phase == UnitPhase::Stopped
             }
             Action::Restart => {
                 self.node.orders.give_turn(name);
-                self.node.orders.restart(name);
+                self.node.orders.restart_or_start(name);
                 |before, now| now.status.pid.is_some() && now.status.pid != before.status.pid
             }
         };

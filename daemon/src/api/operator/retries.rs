@@ -42,7 +42,7 @@ enum Effect {
     Action,
     /// Steps that any attempt may complete.
     Steps,
-    /// The handler uses the id itself: as a rollout's nonce, or to claim its first step.
+    /// The handler uses the id itself: as a rollout's nonce, to claim its first step, or unless it makes a dry run.
     ByHandler,
 }
 
@@ -70,8 +70,10 @@ const fn effect(method: OperatorMethod) -> Option<Effect> {
         | M::EtcdDefrag
         | M::AbortEtcdRestore
         | M::EtcdForfeitLeadership => Some(Effect::Action),
-        M::RemoveNode | M::RestoreEtcd => Some(Effect::Steps),
-        M::StartRollout | M::StartPrivilegedRollout | M::DrainNode => Some(Effect::ByHandler),
+        M::RemoveNode | M::RestoreEtcd | M::SetStandby | M::ResumeGitOps => Some(Effect::Steps),
+        M::StartRollout | M::StartPrivilegedRollout | M::DrainNode | M::ChangeRole => {
+            Some(Effect::ByHandler)
+        }
         _ => None,
     }
 }
@@ -151,6 +153,24 @@ impl OperatorContext {
         handler: BoxFuture<'_, Result<R, Status>>,
     ) -> Result<R, Status> {
         let effect = effect(method).filter(|effect| *effect != Effect::ByHandler);
+        self.answer_with(caller, effect, handler).await
+    }
+
+    /// Completes [steps](Effect::Steps) for a handler, unless its request has a result.
+    pub(super) async fn complete_once<R: KeptReply<false>>(
+        &self,
+        caller: &CallContext,
+        steps: BoxFuture<'_, Result<R, Status>>,
+    ) -> Result<R, Status> {
+        self.answer_with(caller, Some(Effect::Steps), steps).await
+    }
+
+    async fn answer_with<const S: bool, R: KeptReply<S>>(
+        &self,
+        caller: &CallContext,
+        effect: Option<Effect>,
+        handler: BoxFuture<'_, Result<R, Status>>,
+    ) -> Result<R, Status> {
         let (Some(id), Some(effect)) = (caller.request, effect) else {
             return handler.await;
         };

@@ -14,7 +14,10 @@ impl OperatorContext {
     ) -> Result<wire::ChangeRoleReply, Status> {
         let role = NodeRole::role_of(request.role)
             .ok_or_else(|| Status::invalid_argument("the role is control-plane or worker"))?;
-        Ok(self.operations.change_role(caller, &request, role).await?)
+        let change = Box::pin(async {
+            self.operations.change_role(caller, &request, role).await.map_err(Status::from)
+        });
+        if request.dry_run { change.await } else { self.complete_once(caller, change).await }
     }
 
     pub(super) async fn plan_standby(

@@ -24,6 +24,9 @@ use crate::status::unit_orders::disruption_of;
 /// Time limit for a node to do what was ordered: longer than it waits itself.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(9);
 
+/// Time limit to learn of the rollouts that have begun before a stop.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Time for which the reply to a restart waits for the slot to be free again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(7);
 
@@ -37,7 +40,7 @@ impl OperatorContext {
     pub(super) async fn control_unit(
         &self,
         caller: &CallContext,
-        request: wire::ControlUnitRequest,
+        mut request: wire::ControlUnitRequest,
     ) -> Result<wire::ControlUnitReply, Status> {
         let node = self.target(caller)?;
         let action = match request.action() {
@@ -48,6 +51,11 @@ impl OperatorContext {
         };
         let subject = subject_on(&request.unit, &self.operations.name(&node));
         let action = self.operations.record_audit(caller, action, &subject).await?;
+        if request.action() == Action::Stop {
+            // Without a leader no rollout has begun lately.
+            let state = self.group.catch_up_within(CATCH_UP_TIMEOUT).await;
+            request.log_index = state.unwrap_or_else(|_| self.group.state()).index().0;
+        }
         action.finish(Box::pin(self.control(caller, node, &request)).await).await
     }
 

@@ -600,6 +600,15 @@ pub(super) const CONDITIONS: &[Condition] = &[
         rule: |of| found(rollouts::progress(of)),
     },
     Condition {
+        id: "release-fallback",
+        name: "no node has fallen back from its release",
+        severity: Warning,
+        scope: If(|state| state.rollouts().any(|rollout| rollout.disruption.is_switch())),
+        reads: &[State, Nodes],
+        next: "describe NODE",
+        rule: rollouts::fallbacks,
+    },
+    Condition {
         id: "release-skew",
         name: "all nodes run one release",
         severity: Notice,

@@ -450,8 +450,9 @@ fn without_any_answer_no_condition_is_left_out_and_none_that_needs_a_call_passes
     });
     let find = |id: &str| checks.iter().find(|check| check.id == id);
     // The cluster has neither a release nor a rollout.
-    let rows =
-        CONDITIONS.iter().filter(|row| !["release-convergence", "rollout-gates"].contains(&row.id));
+    let rows = CONDITIONS.iter().filter(|row| {
+        !["release-convergence", "release-fallback", "rollout-gates"].contains(&row.id)
+    });
     for row in rows {
         let check = find(row.id).unwrap_or_else(|| panic!("{} is left out", row.id));
         assert!(row.cost() == InputCost::Local || !check.detail.is_empty(), "{check:?}");
@@ -488,7 +489,7 @@ fn a_node_that_cannot_measure_its_disk_or_send_its_probes_makes_that_unknown() {
 }
 
 #[test]
-fn a_large_etcd_is_unknown_without_failing_and_a_comparison_without_result_fails() {
+fn mixed_versions_of_etcd_are_unknown_without_failing_and_a_comparison_without_result_fails() {
     let state = TestReplica::with_etcd(3).state;
     let check = |comparison| {
         let probes = HealthProbes { data: Ok(comparison).into(), ..HealthProbes::default() };
@@ -496,7 +497,7 @@ fn a_large_etcd_is_unknown_without_failing_and_a_comparison_without_result_fails
         let check = one(&HealthInputs { etcd, probes, ..inputs(&state) }, "etcd-data");
         (check.unknown, check.passed)
     };
-    assert_eq!(check(DataComparison::TooLarge { size: 2, limit: 1 }), (true, true));
+    assert_eq!(check(DataComparison::MixedVersions), (true, true));
     assert_eq!(check(DataComparison::Incomplete("no hash")), (true, false));
     assert_eq!(check(DataComparison::Equal { age: Duration::from_mins(1) }), (false, true));
 }

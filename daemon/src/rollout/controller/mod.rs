@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_gossip::LivenessView;
-use muster_state::command::{RemoveMember, RolloutStep, StepRollout};
+use muster_state::command::{
+    ControlRollout, RemoveMember, RolloutAction, RolloutStep, StepRollout,
+};
 use muster_state::rollout::{
-    Rollout, RolloutDecision, RolloutObservation, RolloutPhase, next_step,
+    Disruption, Rollout, RolloutDecision, RolloutObservation, RolloutPhase, next_step,
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandOutcome};
 use muster_types::error::chain;
@@ -260,6 +262,14 @@ async fn commit(
         RolloutStep::Halt { reason } => RolloutStep::Halt { reason: sanitize(&reason) },
         other => other,
     };
+    // No person attends it, and the pause for a failure would hold back all other rollouts.
+    if rollout.disruption == Disruption::RestartKubelet
+        && matches!(step, RolloutStep::FreeSlot { failure: Some(_), .. })
+    {
+        let (action, by) = (RolloutAction::Abort { force: false }, AuditActor::Cluster);
+        let abort = ControlRollout { rollout: rollout.id, action, by };
+        group.propose(Command::ControlRollout(abort)).await?;
+    }
     log_step(state, rollout, &step);
     let step = StepRollout { rollout: rollout.id, step };
     let outcome = group.propose(Command::StepRollout(step)).await?;

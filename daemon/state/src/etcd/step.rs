@@ -13,7 +13,6 @@ use muster_types::{NodeId, NodeName};
 use super::{EtcdChange, EtcdMemberPhase, EtcdNodePlan, EtcdPlan};
 use crate::ClusterState;
 use crate::quorum::Voters;
-use crate::rollout::SlotOperation;
 
 /// The observed state of etcd, read **after** the replicated state, from a member that has
 /// just answered a read that needs a quorum: etcd 3.4 answers a plain list from memory, however
@@ -56,7 +55,7 @@ pub fn next_step(state: &ClusterState, observed: &EtcdObservation) -> Option<Etc
         return None;
     }
     // A removal takes the member from etcd before it takes the node from the plan.
-    let undoes_removal = |step: &EtcdMembershipStep| matches!(step, EtcdMembershipStep::Add { node, .. } if [SlotOperation::Remove, SlotOperation::Demote].iter().any(|it| state.is_acting(node, it)));
+    let undoes_removal = |step: &EtcdMembershipStep| matches!(step, EtcdMembershipStep::Add { node, .. } if state.is_leaving_etcd(node));
     planner
         .record_change()
         .or_else(|| planner.update())

@@ -173,6 +173,14 @@ impl ClusterState {
         })
     }
 
+    /// Returns true while a removal, a demotion or a reset may take this node's member from etcd.
+    pub(crate) fn is_leaving_etcd(&self, node: &NodeId) -> bool {
+        let runs = self.rollout().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
+        runs && self.power_action_of(node).is_some()
+            || self.is_acting(node, &SlotOperation::Remove)
+            || self.is_acting(node, &SlotOperation::Demote)
+    }
+
     /// Describes a hold, with the next step. Reads well after "waits, because".
     pub fn describe_hold(&self, hold: &SlotHold) -> String {
         let (name, unit, by) = (self.name_or_id(&hold.node), hold.operation.unit(), &hold.by);

@@ -1,12 +1,15 @@
 //! Shutdowns and resets.
 
+use muster_types::etcd::{EtcdGeneration, EtcdMember};
+
 use super::rollout::{cluster, grant, last, observed, options};
 use crate::command::{
     ControlRollout, RecordAudit, RemoveMember, RolloutAction, RolloutStep, StartRollout,
 };
+use crate::etcd::{self, EtcdMembershipStep, EtcdObservation};
 use crate::fixtures::*;
 use crate::rollout::*;
-use crate::{AuditAction, AuditActor, Command, PowerAction, RefusalKind};
+use crate::{AuditAction, AuditActor, Command, EtcdChange, PowerAction, RefusalKind};
 
 const RESET: Disruption = Disruption::Reset { then: PowerAction::Reboot };
 
@@ -160,4 +163,31 @@ fn a_pause_or_an_abort_ends_a_removal_that_is_decided_already() {
         decide(&before).unwrap();
         assert_eq!(decide(&replica.state).unwrap_err().kind, RefusalKind::NotNow);
     }
+}
+
+/// The bug: etcd's plan added the node again while the leader was committing its removal.
+#[test]
+fn the_plan_of_etcd_does_not_add_a_node_again_while_its_reset_runs() {
+    let mut replica = cluster();
+    replica.done(start(RESET, &[3], ADMIN));
+    replica.done(grant(&replica, 3));
+    let generation = EtcdGeneration::FIRST;
+    replica.done(Command::Etcd(EtcdChange::Removed { node: id(3), generation }));
+    let member = |number: u8| EtcdMember {
+        id: etcd_id(number.into()),
+        name: name(number).to_string(),
+        peer_urls: vec![etcd_peer(number, generation).url],
+        client_urls: Vec::new(),
+        learner: false,
+    };
+    let seen = EtcdObservation {
+        members: vec![member(1), member(2)],
+        healthy: [etcd_id(1), etcd_id(2)].into(),
+        answering: (1..=3).map(id).collect(),
+        is_learner_stalled: false,
+    };
+    assert_eq!(etcd::next_step(&replica.state, &seen), None);
+    control(&mut replica, RolloutAction::Abort { force: false });
+    let step = etcd::next_step(&replica.state, &seen);
+    assert!(matches!(step, Some(EtcdMembershipStep::Add { node, .. }) if node == id(3)));
 }

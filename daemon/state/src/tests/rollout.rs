@@ -220,6 +220,24 @@ fn the_restarts_of_kubelets_take_turns_and_displace_no_other_rollout() {
 }
 
 #[test]
+fn the_last_aborted_restart_of_a_kubelet_is_kept_since_level_7() {
+    for (level, expected) in [(6, &[][..]), (7, &[3])] {
+        let mut replica = TestReplica::founded(1);
+        let feature_level = Some(FeatureLevel(level));
+        replica.done(Command::Report(crate::MemberReport { feature_level, ..report(1) }));
+        for nonce in 1..=3 {
+            let (disruption, node) = (Disruption::RestartKubelet, id(1));
+            let author = crate::AuditActor::Node(node);
+            let start = StartRollout::new(nonce, disruption, options(), vec![node], author);
+            replica.done(Command::StartRollout(Box::new(start)));
+            replica.done(control(&replica, RolloutAction::Abort { force: false }));
+        }
+        let kept: Vec<_> = replica.state.rollouts().map(|rollout| rollout.nonce).collect();
+        assert_eq!(kept, expected);
+    }
+}
+
+#[test]
 fn the_slot_is_kept_for_an_operator_whose_rollout_has_just_ended() {
     let mut replica = cluster();
     replica.done(start(1, &[4], options()));
