@@ -9,8 +9,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser};
 use muster_types::error::chain;
 use musterd::install;
-use musterd::machine::node_paths::config_dir;
-use musterd::membership::{former_cluster, new_identity, node_reset};
+use musterd::membership::{former_cluster, new_identity};
 use musterd::node::compose::{self, ShutdownReason};
 use musterd::pki::operator_reset;
 use musterd::process::allocator;
@@ -22,7 +21,7 @@ use musterd::process::open_files;
 use musterd::process::restart::CurrentExecutable;
 use musterd::startup::args::{Args, LogFormat, MusterdCommand, OperatorCommand};
 use musterd::startup::prepare::{self, StartupBlocker};
-use musterd::startup::{identity_command, migration, own_machine, refusal_notice};
+use musterd::startup::{departure, identity_command, migration, own_machine, refusal_notice};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::filter_fn;
@@ -101,8 +100,7 @@ fn run(outputs: &Outputs) -> Exit {
         }
         FatalError::Removed(state_dir) if !args.check => {
             heartbeat::until_exit();
-            node_reset::proceed(&state_dir, &config_dir(&args.config))
-                .map(|()| ShutdownReason::Restart)
+            departure::proceed(&args, &state_dir).map(|()| ShutdownReason::Restart)
         }
         FatalError::NewIdentity(state_dir) if !args.check => {
             heartbeat::until_exit();

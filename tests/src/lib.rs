@@ -19,6 +19,7 @@ pub mod exclusive;
 pub mod first_seconds;
 pub mod floating;
 pub mod healing;
+pub mod installed;
 pub mod lab;
 pub mod loopback;
 pub mod machines;

@@ -199,6 +199,7 @@ mod tests {
             stale_for_ms: 0,
             cluster_name: "demo".to_owned(),
             cluster_id: "b".repeat(52),
+            key_holders: Vec::new(),
         };
         insta::assert_snapshot!(all_formats(&MembersView::from(reply.clone())));
         let stale =

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::member::State;
 use muster_messages::operator::{
-    KubernetesStatusRequest, PlanRemovalReply, PlanRemovalRequest, RemoveNodeReply,
+    KubernetesStatusRequest, PlanRemovalReply, PlanRemovalRequest, RemovalCost, RemoveNodeReply,
     RemoveNodeRequest,
 };
 use serde::Serialize;
@@ -15,7 +15,7 @@ use super::describe::Describe;
 use super::failure::CommandFailure;
 use super::failure_tolerance::ToleranceChange;
 use super::members::Members;
-use super::removed_keys::{Destroyed, KeyOptions, RemovedKeys, is_redundant};
+use super::removed_keys::{Destroyed, KeyOptions, RemovedKeys, RotationOffer, is_redundant};
 use super::roles::{Demote, Promote, Standby};
 use super::rollout::CanGo;
 use super::{candidates, parse};
@@ -104,26 +104,31 @@ impl Remove {
         if let Some(reason) = plan.reason_to_confirm() {
             confirm(yes, &reason, &plan.question())?;
         }
-        if force && !yes {
+        // A node that has stated a cost refuses a greater one by itself.
+        if force && !yes && plan.cost.is_none() {
             let now = Plan::ask(api, what, PlanRemovalRequest { node: plan.id, force }).await?;
             if let Some(loss) = now.loss.clone().filter(|_| now.loss != plan.loss) {
                 return Err(ConfirmError::Outdated { loss }.into());
             }
             plan = now;
-        } else if let Some(loss) = &plan.loss {
+        } else if let Some(loss) = plan.loss.as_ref().filter(|_| yes) {
             print_notice(&format!("With --force: {loss}."));
         }
         // Without a stated loss, the cluster must refuse one that arises from now on.
         let force = plan.loss.is_some();
         let confirmed_loss = plan.loss.unwrap_or_default();
         // Removal by id is idempotent, so it may be repeated when the reply is lost.
-        let message = RemoveNodeRequest { node: plan.id, force, confirmed_loss };
-        let RemoveNodeReply { name, id } = api.remove_node(what, message).await?;
+        let message =
+            RemoveNodeRequest { node: plan.id, force, confirmed_loss, accepted_cost: plan.cost };
+        let RemoveNodeReply { name, id, erases_keys } = api.remove_node(what, message).await?;
         let failure_tolerance = plan.failure_tolerance;
         let has_keys = plan.role == NodeRole::ControlPlane.word();
-        let offer = (has_keys && !yes && is_redundant(remaining)).then_some(name.as_str());
+        // An outage is offered only for a lost machine, and no rotation runs after a loss of etcd.
+        let is_lost = plan.state != State::Alive.word() && !force;
+        let is_offered = has_keys && !yes && (is_redundant(remaining) || is_lost);
+        let offer = is_offered.then_some(RotationOffer { name: &name, remaining });
         // The removal is shown also if this step fails.
-        let outcome = keys.carry_out(&id, offer, api).await;
+        let outcome = keys.carry_out(&id, erases_keys, offer, api).await;
         let keys =
             outcome.as_ref().ok().copied().flatten().or(has_keys.then_some(RemovedKeys::Exposed));
         out.show(&Removed { node: RemovedNode { name, id }, failure_tolerance, keys })?;
@@ -160,17 +165,33 @@ struct Plan {
     role: String,
     state: String,
     failure_tolerance: ToleranceChange,
+    /// The node would erase the cluster's keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    erases_keys: bool,
     /// The other voters of Raft, by whether they answer its leader.
     answering: Vec<String>,
     silent: Vec<String>,
     /// The cost of `--force`. None if the removal needs no force.
     loss: Option<String>,
+    #[serde(skip)]
+    cost: Option<RemovalCost>,
 }
 
 impl From<PlanRemovalReply> for Plan {
     fn from(reply: PlanRemovalReply) -> Self {
-        let PlanRemovalReply { name, id, role, state, before, after, answering, silent, loss } =
-            reply;
+        let PlanRemovalReply {
+            name,
+            id,
+            erases_keys,
+            role,
+            state,
+            before,
+            after,
+            answering,
+            silent,
+            loss,
+            cost,
+        } = reply;
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
         let failure_tolerance = ToleranceChange { before: before.into(), after: after.into() };
         Self {
@@ -178,10 +199,12 @@ impl From<PlanRemovalReply> for Plan {
             id,
             role: NodeRole::word_of(role),
             state: State::word_of(state),
+            erases_keys,
             failure_tolerance,
             answering,
             silent,
             loss: non_empty(loss),
+            cost,
         }
     }
 }
@@ -215,7 +238,10 @@ impl Plan {
         let Self { name, role, state, .. } = self;
         let loss = self.loss.iter().map(|loss| format!("{loss}\n"));
         let left = self.failure_tolerance.describe().map(|text| format!("{text}\n"));
-        let before: String = loss.chain(left).collect();
+        let erasure = self
+            .erases_keys
+            .then(|| format!("{name} erases the CA keys and its member of etcd.\n"));
+        let before: String = loss.chain(left).chain(erasure).collect();
         format!("{before}Remove {name} ({role}, {state}) permanently?")
     }
 }

@@ -1,9 +1,13 @@
 //! The keys that a removed control-plane node knows: `node remove --rotate` and `--destroyed`, and `node destroyed`.
 
+use std::time::Duration;
+
 use clap::Args;
 use muster_messages::operator::disruption::rotate::Key;
 use muster_messages::operator::disruption::{Kind, Rotate};
-use muster_messages::operator::{DeclareDestroyedReply, DeclareDestroyedRequest};
+use muster_messages::operator::{DeclareDestroyedReply, DeclareDestroyedRequest, MembersRequest};
+use muster_poll::Poller;
+use muster_types::error::chain;
 use serde::Serialize;
 
 use super::confirm::{confirm, has_terminal};
@@ -11,12 +15,17 @@ use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::parse;
 use super::rollout::{MIN_REDUNDANT, Start};
 use crate::client::ApiClient;
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, print_notice};
 
 /// The keys that give access to the cluster, and the command for them. The key for Secrets needs a file of the operator.
 const KEYS: [Key; 5] =
     [Key::Machine, Key::Etcd, Key::Kubernetes, Key::FrontProxy, Key::ServiceAccount];
 const ROTATE: &str = "musterctl pki rotate machine etcd kubernetes front-proxy service-account";
+
+/// Time limit for a node to learn of its removal, to stop its units and to erase its keys.
+const ERASURE_TIMEOUT: Duration = Duration::from_secs(45);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What follows a removal.
 #[derive(Debug, Args)]
@@ -39,6 +48,31 @@ pub(super) enum RemovedKeys {
     Exposed,
     Rotating,
     Destroyed,
+    Erased,
+}
+
+/// The question whether the keys of a removed node are to be replaced.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RotationOffer<'a> {
+    pub(super) name: &'a str,
+    /// The number of control-plane nodes.
+    pub(super) remaining: u32,
+}
+
+impl RotationOffer<'_> {
+    fn is_accepted(self) -> bool {
+        let outage = if is_redundant(self.remaining) {
+            ""
+        } else {
+            " The APIs do not answer while a control-plane node restarts; to avoid that, add a node and rotate then."
+        };
+        let question = format!(
+            "{} is removed, and still knows the CA keys. Rotate them now? Every node restarts three times; \
+             pods keep running.{outage}",
+            self.name
+        );
+        has_terminal() && confirm(false, "", &question).is_ok()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -62,30 +96,54 @@ impl KeyOptions {
         if is_blocked { Err(RotationNeedsOutage) } else { Ok(()) }
     }
 
-    /// Carries the options out for a removed node. Without any, it offers the rotation for the node in `offer`.
+    /// Carries the options out for a removed node. Without any, it awaits the erasure, or else makes the offer.
     pub(super) async fn carry_out(
         &self,
         id: &str,
-        offer: Option<&str>,
+        erases_keys: bool,
+        offer: Option<RotationOffer<'_>>,
         api: &mut ApiClient,
     ) -> Result<Option<RemovedKeys>, CommandFailure> {
         if self.destroyed {
             declare(id.to_owned(), api).await?;
             return Ok(Some(RemovedKeys::Destroyed));
         }
-        let is_accepted = |name: &str| {
-            let question = format!(
-                "{name} is removed, and still knows the CA keys. Rotate them now? Every node restarts three times; \
-                 pods keep running."
-            );
-            has_terminal() && confirm(false, "", &question).is_ok()
-        };
-        if !self.rotate && !offer.is_some_and(is_accepted) {
+        if !self.rotate && erases_keys && has_erased(id, api).await {
+            return Ok(Some(RemovedKeys::Erased));
+        }
+        // The question has stated the outage.
+        let is_accepted = !self.rotate && offer.is_some_and(RotationOffer::is_accepted);
+        if !self.rotate && !is_accepted {
             return Ok(None);
         }
+        let has_outage = is_accepted && offer.is_some_and(|offer| !is_redundant(offer.remaining));
         let rotate = Rotate { keys: KEYS.map(i32::from).into(), ..Default::default() };
-        Start::with_defaults(Kind::Rotate(rotate), self.allow_outage, api).await?;
+        Start::with_defaults(Kind::Rotate(rotate), self.allow_outage || has_outage, api).await?;
         Ok(Some(RemovedKeys::Rotating))
+    }
+}
+
+/// Waits until the cluster has the confirmation of the removed node.
+async fn has_erased(id: &str, api: &mut ApiClient) -> bool {
+    let poller = Poller::new(POLL_INTERVAL, ERASURE_TIMEOUT);
+    loop {
+        let why = match api.members("ask for the erasure", MembersRequest::default()).await {
+            Ok(reply) => {
+                // The node that answers may not have applied the removal yet.
+                let mut known =
+                    reply.members.iter().map(|member| &member.id).chain(&reply.key_holders);
+                if known.all(|node| node != id) {
+                    return true;
+                }
+                "see its log".to_owned()
+            }
+            // The endpoint may be the removed node.
+            Err(error) => chain(&error),
+        };
+        if !poller.next_attempt().await {
+            print_notice(&format!("The node has not confirmed that it has erased its keys: {why}"));
+            return false;
+        }
     }
 }
 
@@ -111,6 +169,10 @@ impl RemovedKeys {
                 "The rotation of its keys has begun; follow it with `musterctl rollout status --watch`.".to_owned()
             }
             Self::Destroyed => "Its machine is recorded as destroyed.".to_owned(),
+            Self::Erased => format!(
+                "{name} has erased the CA keys, and keeps its backups of etcd. If you do not trust the machine, replace \
+                 the keys{when}:\n  {ROTATE}"
+            ),
         }
     }
 }

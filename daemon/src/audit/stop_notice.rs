@@ -34,13 +34,34 @@ pub(crate) async fn send(
 ) -> Result<(), String> {
     let stop_reason = sanitize_within(reason, ObservedEvent::MAX_STOP_REASON);
     let request = RenewRequest { clock_only: true, stop_reason, ..RenewRequest::default() };
-    let mut calls = Vec::new();
+    let others = control_plane(directory, |_, name| name != me);
+    tell_any(endpoint, others, &request, limit).await
+}
+
+/// Returns the addresses of the control-plane nodes that `is_wanted` accepts.
+pub(crate) fn control_plane(
+    directory: &MemberDirectory,
+    is_wanted: impl Fn(&NodeId, &NodeName) -> bool,
+) -> Vec<(NodeId, SocketAddr)> {
+    let mut found = Vec::new();
     for (node, peer) in directory {
-        if peer.role == Role::ControlPlane && peer.name != *me {
-            for address in &peer.addresses {
-                calls.push(Box::pin(tell(endpoint, *node, *address, &request)));
-            }
+        if peer.role == Role::ControlPlane && is_wanted(node, &peer.name) {
+            found.extend(peer.addresses.iter().map(|address| (*node, *address)));
         }
+    }
+    found
+}
+
+/// Sends a request to all these nodes, until one has accepted it.
+pub(crate) async fn tell_any(
+    endpoint: &Endpoint,
+    nodes: Vec<(NodeId, SocketAddr)>,
+    request: &RenewRequest,
+    limit: Duration,
+) -> Result<(), String> {
+    let mut calls = Vec::new();
+    for (node, address) in nodes {
+        calls.push(Box::pin(tell(endpoint, node, address, request)));
     }
     if calls.is_empty() {
         return Ok(());

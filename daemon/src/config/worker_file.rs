@@ -46,8 +46,7 @@ pub struct WorkerFile {
 impl WorkerFile {
     /// Deletes the secrets. Returns a line for each file that still has some, with the remedy. Blocks.
     pub(super) fn scrub(&self) -> Vec<String> {
-        let own =
-            if is_muster_os() { stored::path(stored::NODE_FILE) } else { DEFAULT_CONFIG.into() };
+        let own = own_file();
         let source =
             fs::read_to_string(SOURCE_FILE).ok().filter(|_| self.path == Path::new(DEFAULT_CONFIG));
         let source = source.map(|line| PathBuf::from(line.trim_end_matches('\n')));
@@ -63,8 +62,7 @@ impl WorkerFile {
             stored::keep_token_id(&self.token).ok();
         }
         let (text, shown) = (read_without_secrets(&self.path)?, self.path.display());
-        let is_own = fs::canonicalize(&self.path).is_ok_and(|path| path == own)
-            && !own.with_file_name(OPERATOR_KEY).exists();
+        let is_own = is_at(&self.path, own);
         if !is_own
             && self.path.with_file_name(LOCAL_CLUSTER).exists()
             && !self.path.starts_with("/etc")
@@ -82,6 +80,26 @@ impl WorkerFile {
             replace(own, &text).inspect(|()| info!("secrets deleted from node.yaml")).err()?;
         Some(format!("{shown} ({}); delete the token and the keys from the file", chain(&error)))
     }
+}
+
+fn own_file() -> PathBuf {
+    if is_muster_os() { stored::path(stored::NODE_FILE) } else { DEFAULT_CONFIG.into() }
+}
+
+/// Returns true if `path` is the machine's `own` file, and that is not the operator's copy.
+fn is_at(path: &Path, own: &Path) -> bool {
+    fs::canonicalize(path).is_ok_and(|path| path == own)
+        && !own.with_file_name(OPERATOR_KEY).exists()
+}
+
+/// Deletes the cluster's keys from the file of a removed node, which has `text`.
+pub(crate) fn delete_keys(path: &Path, text: &str) -> io::Result<()> {
+    let Some(text) = muster_config::without_keys(text) else { return Ok(()) };
+    let own = own_file();
+    if !is_at(path, &own) {
+        return Err(io::Error::other("others may need it"));
+    }
+    replace(&own, &text)
 }
 
 /// Deletes the secrets of the file that a worker was installed from, if that is a copy for this machine: on the

@@ -37,6 +37,9 @@ const FENCED: &str = "fenced";
 /// Name of the file that orders the deletion of the others ([`crate::membership::node_reset`]).
 pub(crate) const RESET: &str = "reset";
 
+/// Name of the file that orders a removed node to erase the cluster's keys ([`crate::membership::key_erasure`]). It stays.
+pub(crate) const REMOVED: &str = "removed";
+
 /// Name of the file that orders the node to set its state aside, and its name afterwards
 /// ([`crate::membership::former_cluster`]).
 pub(crate) const GIVE_WAY: &str = "give-way";
@@ -121,7 +124,7 @@ impl StateDir {
         if path.join(NEW_IDENTITY).exists() {
             return Err(FatalError::NewIdentity(path.to_owned()));
         }
-        if [FENCED, RESET, GIVE_WAY].iter().any(|name| path.join(name).exists()) {
+        if [FENCED, RESET, REMOVED, GIVE_WAY].iter().any(|name| path.join(name).exists()) {
             return Err(FatalError::Removed(path.to_owned()));
         }
         Self::check_layout(path)

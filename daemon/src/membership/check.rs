@@ -41,7 +41,7 @@ use self::sampler::{AddressQueue, AddressSampler};
 use crate::machine::membership_file::{NodeCertificate, NodeMembership};
 use crate::machine::state_dir::StateDir;
 use crate::membership::referral::Referral;
-use crate::membership::{former_cluster, node_reset};
+use crate::membership::{former_cluster, key_erasure, node_reset};
 use crate::pki::trust_store::TrustStore;
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
@@ -110,6 +110,8 @@ struct Removal {
     timeline: Timeline,
     /// The node must delete its state, and then do this.
     reset: Option<PowerAction>,
+    /// The node must erase the cluster's keys.
+    erases_keys: bool,
 }
 
 /// The end of this node's membership.
@@ -128,24 +130,33 @@ impl MembershipCheck {
                 ending = self.check_until_removed() => ending,
             }
         };
-        let Removal { timeline, reset } = match stop.run_until_cancelled(Box::pin(removal)).await {
-            None => return,
-            Some(Ending::Removed(removal)) => removal,
-            Some(Ending::GaveWay(referral)) => {
-                let left = former_cluster::leave(&self.state_dir, &referral, &self.status).await;
-                if let Err(fatal) = left {
-                    fatal_sender.send(fatal).await.ok();
+        let Removal { timeline, reset, erases_keys } =
+            match stop.run_until_cancelled(Box::pin(removal)).await {
+                None => return,
+                Some(Ending::Removed(removal)) => removal,
+                Some(Ending::GaveWay(referral)) => {
+                    let left =
+                        former_cluster::leave(&self.state_dir, &referral, &self.status).await;
+                    if let Err(fatal) = left {
+                        fatal_sender.send(fatal).await.ok();
+                    }
+                    return;
                 }
-                return;
-            }
-        };
+            };
         let (state_dir, is_fenced) =
             (self.state_dir.clone(), timeline > self.trust_store.timeline());
         let record = move || {
             if let Some(then) = reset {
-                return node_reset::order(&state_dir, then);
+                node_reset::order(&state_dir, then)?;
             }
-            if is_fenced && let Err(error) = StateDir::fence(&state_dir, timeline) {
+            // A recovery may have lost data that this node has.
+            if erases_keys && !is_fenced {
+                key_erasure::order(&state_dir)?;
+            }
+            if is_fenced
+                && reset.is_none()
+                && let Err(error) = StateDir::fence(&state_dir, timeline)
+            {
                 warn!(error = chain_of(&error), "cannot record the removal");
             }
             Ok(())
@@ -184,12 +195,19 @@ impl MembershipCheck {
         }
     }
 
-    /// Returns the addresses of the control-plane members that gossip does not find alive. If there are any, also
-    /// some at which no member is.
+    /// Returns the addresses of the present and former control-plane members that gossip does not find alive. If there are
+    /// any, also some at which no member is.
     fn missing_addresses(&self, trust: &ClusterTrust) -> BTreeSet<SocketAddr> {
         let seen = Arc::clone(&self.liveness.borrow());
         let is_alive = |id| seen.get(id).is_some_and(|peer| peer.state == LivenessState::Alive);
-        let missing = trust.control_plane().filter(|(id, _)| **id != self.me && !is_alive(*id));
+        // The lost nodes may have healed their control plane, and so have demoted the survivors.
+        let state = self.group().map(|group| group.state());
+        let was_demoted = |id| state.as_ref().is_some_and(|state| state.demoted_index(id).0 > 0);
+        let voters = trust
+            .directory
+            .iter()
+            .filter(|(id, peer)| peer.role == Role::ControlPlane || was_demoted(*id));
+        let missing = voters.filter(|(id, _)| **id != self.me && !is_alive(*id));
         let mut addresses: BTreeSet<_> =
             missing.flat_map(|(_, peer)| peer.addresses.iter().copied()).collect();
         if !addresses.is_empty() {
@@ -407,6 +425,7 @@ impl MembershipCheck {
         reply: RenewReply,
     ) -> Option<MembershipAnswer> {
         let (peer, address) = (session.node_id(), session.remote());
+        let erases_keys = reply.erases_keys;
         let reset = match reply.reset() {
             renew_reply::Reset::Unspecified => None,
             renew_reply::Reset::Reboot => Some(PowerAction::Reboot),
@@ -434,14 +453,22 @@ impl MembershipCheck {
                 Some(MembershipAnswer::Confirmed(Box::new(membership)))
             }
             renew_reply::Outcome::Refused(refusal) if refusal.reason() == Reason::Removed => {
-                (!is_left_behind).then_some(MembershipAnswer::Removed(Removal { timeline, reset }))
+                (!is_left_behind).then_some(MembershipAnswer::Removed(Removal {
+                    timeline,
+                    reset,
+                    erases_keys,
+                }))
             }
             // This node has joined in a part of the log that a recovery has lost.
             renew_reply::Outcome::Refused(refusal)
                 if refusal.reason() == Reason::NotAMember
                     && timeline > self.trust_store.timeline() =>
             {
-                Some(MembershipAnswer::Forgotten(Removal { timeline, reset: None }))
+                Some(MembershipAnswer::Forgotten(Removal {
+                    timeline,
+                    reset: None,
+                    erases_keys: false,
+                }))
             }
             // After a move of all members none has a leader, so they must find each other by this.
             renew_reply::Outcome::Refused(_) | renew_reply::Outcome::Renewed(_) => {

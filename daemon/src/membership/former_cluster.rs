@@ -124,11 +124,14 @@ fn move_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Deletes nothing in `to`: an earlier attempt may have erased a part of `from`.
+/// Changes no file in `to`: an earlier attempt may have overwritten or deleted a part of `from`.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let kind = fs::symlink_metadata(from)?.file_type();
-    if kind.is_file() {
-        fs::copy(from, to)?;
+    if kind.is_file() && !to.try_exists()? {
+        let incomplete = muster_files::temporary_path(to);
+        fs::copy(from, &incomplete)?;
+        fs::File::open(&incomplete)?.sync_all()?;
+        fs::rename(incomplete, to)?;
     } else if kind.is_dir() {
         muster_files::create_private_directory(to)?;
         for name in role_change::entry_names(from)? {

@@ -17,8 +17,9 @@ use muster_state::PowerAction;
 use muster_types::error::chain;
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs, unlinkat};
 use rustix::io::Errno;
-use tracing::info;
+use tracing::{info, warn};
 
+use super::overwrite;
 use crate::machine::chosen_name;
 use crate::machine::hooks::HookProgram;
 use crate::machine::state_dir::{NEW_IDENTITY, OWN_DISKS, RESET, StateDir};
@@ -131,6 +132,10 @@ pub fn proceed(state_dir: &Path, config_dir: &Path) -> Result<(), FatalError> {
     let (then, ordered_in) =
         decode(&text).ok_or_else(|| FatalError::Removed(state_dir.to_owned()))?;
     let _lock = StateDir::lock(state_dir)?;
+    // Muster OS overwrites the whole partition at its next boot.
+    if !is_muster_os() {
+        overwrite_pod_data(state_dir);
+    }
     delete_member(state_dir).map_err(failed)?;
     if boot_id().is_ok_and(|boot| boot == ordered_in) {
         return Err(FatalError::Machine(match run_driver(config_dir, then) {
@@ -179,13 +184,23 @@ fn delete_state(state_dir: &Path) -> io::Result<()> {
     let (mut kept, mut result) = (KEPT.to_vec(), Ok(()));
     for name in OWN_DISKS {
         let path = state_dir.join(name);
-        result = result.and(empty(&path, &[]));
+        let has_images = path == StateDir::kubernetes_in(state_dir);
+        result = result.and(if has_images { empty(&path, &[]) } else { shred(&path, &[]) });
         // That of Kubernetes shows that kubelet has run.
-        if path.is_symlink() || path == StateDir::kubernetes_in(state_dir) {
+        if path.is_symlink() || has_images {
             kept.push(name);
         }
     }
-    result.and(empty(state_dir, &kept))
+    result.and(shred(state_dir, &kept))
+}
+
+/// Overwrites the images, the containers and the files of pods. That takes long, and fills the thin disk of a clone.
+fn overwrite_pod_data(state_dir: &Path) {
+    let images = StateDir::kubernetes_in(state_dir);
+    if images.exists() {
+        overwrite_files(&images, &[]);
+        overwrite_files(Path::new(KUBELET_DIR), &[]);
+    }
 }
 
 /// Deletes kubelet's state, if this node has run it.
@@ -202,26 +217,51 @@ pub(crate) fn erase(state_dir: &Path) -> io::Result<()> {
     delete_state(state_dir)?;
     let links = OWN_DISKS.into_iter().filter(|name| state_dir.join(name).is_symlink());
     let mut kept: Vec<_> = links.chain(["lost+found", "format"]).collect();
-    empty(state_dir, &kept)?;
+    shred(state_dir, &kept)?;
     kept.pop();
     empty(state_dir, &kept)
 }
 
+/// Like [`empty`], and overwrites the files first.
+pub(super) fn shred(path: &Path, kept: &[&str]) -> io::Result<()> {
+    overwrite_files(path, kept);
+    empty(path, kept)
+}
+
+/// A failure must not prevent the deletion: a full disk that copies on write takes no zeros.
+fn overwrite_files(path: &Path, kept: &[&str]) {
+    if let Err(error) = apply(Pass::Overwrite, path, kept) {
+        let path = path.display();
+        warn!(%path, error = chain(&error), "cannot overwrite all files; the disk may keep their content");
+    }
+}
+
 /// Deletes the content of a directory, except for the entries `kept`.
 pub(crate) fn empty(path: &Path, kept: &[&str]) -> io::Result<()> {
-    let directory = match fs::File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        opened => opened?,
-    };
-    // The order must not be gone while a deletion can still be lost.
-    let emptied = delete_entries(directory.as_fd(), kept, MAX_DEPTH).and(syncfs(&directory));
-    emptied.map_err(|error| {
+    apply(Pass::Delete, path, kept).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot empty {}: {error}", path.display()))
     })
 }
 
+/// What happens to the entries of a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Overwrite,
+    Delete,
+}
+
+fn apply(pass: Pass, path: &Path, kept: &[&str]) -> io::Result<()> {
+    let directory = match fs::File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    // A deletion drops the zeros that are not written yet. And the order must not be gone while a deletion can
+    // still be lost.
+    Ok(visit(pass, directory.as_fd(), kept, MAX_DEPTH).and(syncfs(&directory))?)
+}
+
 /// Enters no mount and follows no link, also if a container that still runs changes the directory meanwhile.
-fn delete_entries(directory: BorrowedFd<'_>, kept: &[&str], depth: u32) -> Result<(), Errno> {
+fn visit(pass: Pass, directory: BorrowedFd<'_>, kept: &[&str], depth: u32) -> Result<(), Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut result = Ok(());
     for entry in Dir::read_from(directory)? {
@@ -231,15 +271,22 @@ fn delete_entries(directory: BorrowedFd<'_>, kept: &[&str], depth: u32) -> Resul
         {
             continue;
         }
-        let deleted = match openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
-            Ok(below) => delete_entries(below.as_fd(), &[], depth - 1)
+        let opened = openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV);
+        let done = match (opened, pass) {
+            (Ok(below), Pass::Overwrite) => visit(pass, below.as_fd(), &[], depth - 1),
+            (Ok(below), Pass::Delete) => visit(pass, below.as_fd(), &[], depth - 1)
                 .and_then(|()| unlinkat(directory, name, AtFlags::REMOVEDIR)),
-            Err(Errno::NOTDIR | Errno::LOOP) => unlinkat(directory, name, AtFlags::empty()),
-            Err(error) => Err(error),
+            (Err(Errno::NOTDIR | Errno::LOOP), Pass::Overwrite) => {
+                overwrite::with_zeros(directory, name)
+            }
+            (Err(Errno::NOTDIR | Errno::LOOP), Pass::Delete) => {
+                unlinkat(directory, name, AtFlags::empty())
+            }
+            (Err(error), _) => Err(error),
         };
         // A mount, a directory above one, or the work of such a container.
-        if !matches!(deleted, Err(Errno::XDEV | Errno::BUSY | Errno::NOTEMPTY | Errno::NOENT)) {
-            result = result.and(deleted);
+        if !matches!(done, Err(Errno::XDEV | Errno::BUSY | Errno::NOTEMPTY | Errno::NOENT)) {
+            result = result.and(done);
         }
     }
     result
@@ -297,6 +344,29 @@ mod tests {
         assert!(was_reset(&state, muster_pki::token::Token::generate().id()));
         // The bug: the level of the former cluster kept an older version from starting.
         assert_eq!(fs::read_to_string(state.join("format")).unwrap(), "1\n");
+    }
+
+    #[test]
+    fn only_the_own_files_are_overwritten_and_their_holes_stay() {
+        use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+        let root = tempfile::tempdir().unwrap();
+        let (root, state) = (root.path(), root.path().join("state"));
+        create(root, &["state/raft/db", "state/kept", "state/linked", "target"]);
+        fs::hard_link(state.join("linked"), root.join("copy")).unwrap();
+        symlink(root.join("target"), state.join("link")).unwrap();
+        let mut options = fs::File::options();
+        let sparse = options.read(true).write(true).open(state.join("raft/db")).unwrap();
+        sparse.write_all_at(b"2", 1 << 30).unwrap();
+        shred(&state, &["kept"]).unwrap();
+        for at in [0, 1 << 30] {
+            let mut byte = [1];
+            sparse.read_exact_at(&mut byte, at).unwrap();
+            assert_eq!(byte, [0]);
+        }
+        assert!(sparse.metadata().unwrap().blocks() < 1 << 15, "the hole was filled");
+        let others =
+            ["state/kept", "copy", "target"].map(|file| fs::read(root.join(file)).unwrap());
+        assert_eq!(others, [b"1"; 3]);
     }
 
     #[test]

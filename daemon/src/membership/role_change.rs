@@ -13,7 +13,7 @@ use muster_types::{NodeId, Role};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::node_reset::empty;
+use super::node_reset::shred;
 use crate::machine::membership_file::NodeMembership;
 use crate::machine::node_paths::config_dir;
 use crate::machine::state_dir::{StateDir, WORKER_ENTRIES};
@@ -118,11 +118,11 @@ pub(super) fn entry_names(directory: &Path) -> io::Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Deletes the content of a directory, except for what leads to `in_use`. Returns once that is on the disk.
+/// Erases the content of a directory, except for what leads to `in_use`. Returns once that is on the disk.
 fn keep_only(directory: &Path, in_use: &[PathBuf]) -> io::Result<()> {
     let kept = entries_leading_to(directory, in_use);
     let kept: Vec<_> = kept.iter().map(String::as_str).chain(["lost+found"]).collect();
-    empty(directory, &kept)?;
+    shred(directory, &kept)?;
     for name in entry_names(directory)?.iter().filter(|name| !kept.contains(&name.as_str())) {
         let path = directory.join(name);
         warn!(path = %path.display(), "a mount is not erased; it may have data of the control plane");
@@ -159,7 +159,7 @@ pub(super) fn erase_unit_keys(state_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     muster_kubernetes::units::control_plane_directories()
-        .try_for_each(|directory| empty(directory.as_ref(), &[]))
+        .try_for_each(|directory| shred(directory.as_ref(), &[]))
 }
 
 #[cfg(test)]

@@ -3,22 +3,26 @@
 use super::slot::SlotGuard;
 use crate::operation_error::{ErrorKind, OperationError};
 use crate::operations::context::{Caller, Operations};
+use crate::pki::etcd_clients;
 use crate::process::clock;
 use crate::rollout::controller::MemberOperations;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use muster_gossip::LivenessView;
 use muster_messages::operator as wire;
 use muster_poll::Poller;
 use muster_state::command::RemoveMember;
 use muster_state::rollout::{HoldPhase, SlotOperation};
 use muster_state::{
-    AuditAction, AuditActor, ClusterState, Command, QuorumEvidence, RemovalPlan, RemovalStep,
-    decide_removal,
+    AuditAction, AuditActor, ClusterState, Command, QuorumEvidence, RemovalLoss, RemovalPlan,
+    RemovalStep, decide_removal,
 };
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
 use muster_units::units::etcd::client::CallErrorKind;
 use std::time::Duration;
 use tokio::time::timeout;
+use tracing::debug;
 
 /// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
 /// members must also have been connected for 5 s (etcd's `HealthInterval`).
@@ -44,7 +48,9 @@ impl MemberOperations for Operations {
     ) -> Result<NodeName, OperationError> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
         let plan = decide_removal(state, &evidence, &remove)?;
-        self.perform_removal(state, &remove, plan).await
+        let remove =
+            RemoveMember { erases_keys: state.may_erase_keys(&evidence, &remove), ..remove };
+        self.perform_removal(state, &remove, plan, None).await
     }
 }
 
@@ -57,18 +63,17 @@ impl Operations {
         let state = self.before_change().await?;
         let node = state.find_for_removal(&request.node)?;
         let remove = RemoveMember { force: request.force, ..RemoveMember::new(node, caller.actor) };
-        let loss = &request.confirmed_loss;
         let mut slot =
             Box::pin(self.take_slot(caller, node, SlotOperation::Remove, request.force)).await?;
         let state = self.before_change().await?;
-        let mut result = self.remove_for(caller, &state, &remove, loss, &mut slot).await;
+        let mut result = self.remove_for(caller, &state, &remove, &request, &mut slot).await;
         let is_open = |error: &OperationError| error.kind == ErrorKind::Unavailable;
         // The leader refuses the commit if the node has got another member of etcd meanwhile.
         if result.as_ref().is_err_and(is_open)
             && let Ok(now) = self.group.catch_up_within(CATCH_UP_TIMEOUT).await
             && now.etcd().node(&node).is_some_and(|plan| plan.since_index > state.index())
         {
-            result = self.remove_for(caller, &now, &remove, loss, &mut slot).await;
+            result = self.remove_for(caller, &now, &remove, &request, &mut slot).await;
         }
         // Otherwise the commit may still follow.
         if !result.as_ref().is_err_and(is_open) {
@@ -83,35 +88,49 @@ impl Operations {
         caller: &Caller,
         state: &ClusterState,
         remove: &RemoveMember,
-        confirmed_loss: &str,
+        request: &wire::RemoveNodeRequest,
         slot: &mut SlotGuard,
     ) -> Result<wire::RemoveNodeReply, OperationError> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
         let plan = decide_removal(state, &evidence, remove)?;
-        check_loss(&plan, confirmed_loss)?;
+        let erases_keys = state.may_erase_keys(&evidence, remove);
+        let remove = &RemoveMember { erases_keys, ..remove.clone() };
+        let accepted = accepted_loss(state, &plan, request)?;
         let changes_etcd =
             plan.steps.iter().any(|step| matches!(step, RemovalStep::RemoveEtcdMember { .. }));
-        let subject = format!("node {}", plan.name);
+        let loss = plan.loss.as_ref().map(|loss| loss.describe(state));
+        let is_recorded = changes_etcd || loss.is_some();
+        let loss = loss.map_or_default(|loss| format!(", accepting that {loss}"));
+        let subject = format!("node {}{loss}", plan.name);
         let removal = Box::pin(async {
             slot.begin().await?;
-            self.perform_removal(state, remove, plan).await
+            self.perform_removal(state, remove, plan, accepted).await
         });
         // Only the last step has an audit entry of its own, and the call may end before it.
-        let name = if changes_etcd {
+        let name = if is_recorded {
             let action = self.record_audit(caller, AuditAction::RemoveNode, &subject).await?;
             action.finish_if_failed(removal.await).await?
         } else {
             removal.await?
         };
-        Ok(wire::RemoveNodeReply { name: name.to_string(), id: remove.node.to_string() })
+        Ok(wire::RemoveNodeReply {
+            name: name.to_string(),
+            id: remove.node.to_string(),
+            // The reply to the first attempt may have been lost.
+            erases_keys: erases_keys || state.must_erase_keys(&remove.node),
+        })
     }
 
+    /// Performs the steps of a plan. It stops if etcd would lose more than the `accepted` loss.
     async fn perform_removal(
         &self,
         state: &ClusterState,
         remove: &RemoveMember,
         plan: RemovalPlan,
+        accepted: Option<RemovalLoss>,
     ) -> Result<NodeName, OperationError> {
+        // Without a loss in the plan, the later steps must refuse one.
+        let remove = &RemoveMember { force: plan.loss.is_some(), ..remove.clone() };
         for step in plan.steps {
             // The evidence, and each step, can take seconds. The leader does not notice a forced abort.
             if remove.by == AuditActor::Cluster {
@@ -124,6 +143,11 @@ impl Operations {
                 // Raft's leader performs these when it gets the command.
                 RemovalStep::HandOverLeadership | RemovalStep::RemoveRaftVoter => {}
                 RemovalStep::Commit => {
+                    if let Some(accepted) = accepted.as_ref().filter(|_| remove.force) {
+                        let now = self.current().await?;
+                        let evidence = self.removal_evidence(&now, &remove.node).await?;
+                        check_loss(&now, &decide_removal(&now, &evidence, remove)?, accepted)?;
+                    }
                     let decided_index = Some(state.index());
                     self.propose(Command::Remove(RemoveMember { decided_index, ..remove.clone() }))
                         .await?;
@@ -159,6 +183,12 @@ impl Operations {
     ) -> Result<(), OperationError> {
         let client =
             self.with_etcd(|clients| clients.client(state, &self.group.me(), clock::now()))?;
+        // An election follows otherwise, which only takes longer.
+        if !force
+            && let Ok(Err(error)) = timeout(ETCD_TIMEOUT, self.hand_over_etcd(state, &node)).await
+        {
+            debug!(error = error.reason, "etcd's leadership is not handed over");
+        }
         let poller = Poller::new(ETCD_RETRY_DELAY, ETCD_REMOVAL_TIMEOUT);
         loop {
             let problem = match timeout(ETCD_TIMEOUT, client.remove(member_id)).await {
@@ -184,6 +214,33 @@ impl Operations {
         }
     }
 
+    /// Moves etcd's leadership to the first other voter that answers, if the node has it.
+    async fn hand_over_etcd(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+    ) -> Result<(), OperationError> {
+        let member = self.etcd_of(state, node)?;
+        let own = member.status().await?;
+        if own.leader != Some(own.id) {
+            return Ok(());
+        }
+        let mut answers = FuturesUnordered::new();
+        for (other, _) in etcd_clients::members(state).filter(|(other, _)| other != node) {
+            let other = self.etcd_of(state, &other)?;
+            answers.push(async move { other.status().await });
+        }
+        while let Some(answer) = answers.next().await {
+            if let Ok(other) = answer
+                && !other.learner
+                && other.leader == own.leader
+            {
+                return Ok(member.move_leader(other.id).await?);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether the node does not acknowledge Raft's leader. False if that is unknown.
     async fn is_silent(&self, node: &NodeId) -> bool {
         let evidence = self.group.quorum_evidence().await;
@@ -191,17 +248,41 @@ impl Operations {
     }
 }
 
-/// Refuses a plan with another loss than the confirmed one. Without a confirmed one, it accepts any.
-fn check_loss(plan: &RemovalPlan, confirmed: &str) -> Result<(), OperationError> {
-    match plan.loss.as_deref() {
-        Some(loss) if !confirmed.is_empty() && loss != confirmed => {
-            Err(OperationError::refused(format!(
-                "the removal of {} now has another cost: {loss}; repeat the command to confirm that",
-                plan.name
-            )))
-        }
-        _ => Ok(()),
+/// Returns the loss that the operator has accepted, and refuses a plan with a greater one. A request that names none
+/// accepts that of the plan.
+fn accepted_loss(
+    state: &ClusterState,
+    plan: &RemovalPlan,
+    request: &wire::RemoveNodeRequest,
+) -> Result<Option<RemovalLoss>, OperationError> {
+    if let Some(accepted) = request.accepted_cost.as_ref().map(RemovalLoss::from_wire) {
+        check_loss(state, plan, &accepted)?;
+        return Ok(Some(accepted));
     }
+    let confirmed = &request.confirmed_loss;
+    match &plan.loss {
+        Some(loss) if !confirmed.is_empty() && loss.describe(state) != *confirmed => {
+            Err(other_cost(state, plan, loss))
+        }
+        loss => Ok(loss.clone()),
+    }
+}
+
+fn check_loss(
+    state: &ClusterState,
+    plan: &RemovalPlan,
+    accepted: &RemovalLoss,
+) -> Result<(), OperationError> {
+    let greater = plan.loss.as_ref().filter(|loss| loss.exceeds(accepted));
+    greater.map_or(Ok(()), |loss| Err(other_cost(state, plan, loss)))
+}
+
+fn other_cost(state: &ClusterState, plan: &RemovalPlan, loss: &RemovalLoss) -> OperationError {
+    OperationError::refused(format!(
+        "the removal of {} now has another cost: {}; repeat the command to confirm that",
+        plan.name,
+        loss.describe(state)
+    ))
 }
 
 /// Error of one attempt to remove an etcd member.

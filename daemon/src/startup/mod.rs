@@ -1,6 +1,8 @@
 //! The start of a node: its arguments, checks and ports.
 
 pub mod args;
+pub mod departure;
+pub(crate) mod dialler;
 pub mod identity_args;
 pub mod identity_command;
 pub mod migration;

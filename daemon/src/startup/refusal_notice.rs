@@ -1,20 +1,15 @@
 //! Tells the cluster why a member refuses to start. It needs the node's key and its membership file, and changes nothing here.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use muster_config::DEFAULT_STATE_DIR;
-use muster_pki::identity::IdentityKey;
-use muster_transport::endpoint::{Endpoint, EndpointOptions};
 use muster_types::error::chain;
-use tokio::sync::watch;
 use tracing::debug;
 
 use super::args::Args;
-use super::prepare;
+use super::{dialler, prepare};
 use crate::audit::stop_notice;
 use crate::machine::home::{Hardware, HomeMachine};
 use crate::machine::state_dir::StateDir;
@@ -39,18 +34,10 @@ fn try_send(state_dir: &Path, reason: &str) -> Result<()> {
     let is_copy = HomeMachine::load(state_dir).is_some_and(|home| home.holds(&Hardware::read()));
     anyhow::ensure!(!is_copy, "a clone does not speak for its original");
     let membership = prepare::load_membership(state_dir)?.context("it is no member")?;
-    let key = muster_pki::Zeroizing::new(std::fs::read(StateDir::identity_in(state_dir))?);
-    let identity = Arc::new(IdentityKey::from_pkcs8(&key)?);
-    let directory = membership.directory();
+    let (identity, directory) = (dialler::own_key(state_dir)?, membership.directory());
     let own = directory.get(&identity.node_id()).context("the key is not this member's")?;
-    let is_ipv6 = own.addresses.first().is_some_and(SocketAddr::is_ipv6);
-    let any: IpAddr =
-        if is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let (address, trust) = (SocketAddr::new(any, 0), watch::channel(Arc::default()).1);
-        let (endpoint, _) = Endpoint::bind(EndpointOptions { address, identity, trust })?;
-        let sent = stop_notice::send(&endpoint, (&own.name, &directory), reason, TIMEOUT);
-        Box::pin(sent).await.map_err(anyhow::Error::msg)
-    })
+    let sent = dialler::with_endpoint(identity, &directory, async |endpoint| {
+        stop_notice::send(endpoint, (&own.name, &directory), reason, TIMEOUT).await
+    });
+    sent?.map_err(anyhow::Error::msg)
 }

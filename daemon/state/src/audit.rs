@@ -302,7 +302,7 @@ impl ClusterState {
             ),
             Command::DeclareDestroyed(declare) => {
                 let gone = self.tombstone(&declare.node)?;
-                (declare.by, AuditAction::DeclareDestroyed, format!("removed node {}", gone.name))
+                (declare.by, declare.audit_action(), format!("removed node {}", gone.name))
             }
             Command::ChangeRoles(change) => {
                 let (action, subject) = self.describe_roles(change);

@@ -366,16 +366,19 @@ pub struct RemoveMember {
     /// reads it, before the append, so it needs no feature level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decided_index: Option<LogIndex>,
+    /// The node is to erase the cluster's keys (`ClusterState::may_erase_keys`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub erases_keys: bool,
 }
 
 impl RemoveMember {
     /// Returns a removal without force.
     pub const fn new(node: NodeId, by: AuditActor) -> Self {
-        Self { node, by, force: false, decided_index: None }
+        Self { node, by, force: false, decided_index: None, erases_keys: false }
     }
 }
 
-/// An admin's word that the machine of a removed node is destroyed.
+/// An admin's word that the machine of a removed node is destroyed, or that node's word that it has erased its keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclareDestroyed {
     pub node: NodeId,

@@ -525,9 +525,15 @@ fn a_state_is_read_as_it_was_written() {
 #[test]
 fn optional_fields_are_read_as_they_were_written() {
     let reset = Some(PowerAction::Reboot);
-    let tombstone =
-        Tombstone { name: name(4), removed_index: LogIndex(9), removed_at: START, reset };
+    let tombstone = Tombstone {
+        name: name(4),
+        removed_index: LogIndex(9),
+        removed_at: START,
+        reset,
+        erases_keys: false,
+    };
     guarded("tombstone-with-reset", &tombstone);
+    guarded("tombstone-with-erasure", &Tombstone { erases_keys: true, ..tombstone });
 
     let rollout = Rollout::clone(state_with_rollout().rollout().unwrap());
     let stage = Some(UpgradeStage::Controllers);

@@ -1,8 +1,8 @@
 //! Removed control-plane nodes, and the keys that they still know. Such a node can issue itself any certificate, so
 //! only a rotation revokes it, or the end of its machine.
 //!
-//! A reset is no such end: no node confirms the deletion, and the deletion is no secure erase. A demoted node does
-//! confirm it, by its first report as a worker.
+//! A node that has erased its keys is no holder either. A removed one confirms that by [`DeclareDestroyed`], and a
+//! demoted one by its first report as a worker.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,13 @@ use muster_pki::authority::AuthorityKind::{Etcd, FrontProxy, Kubernetes, Machine
 use muster_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::command::DeclareDestroyed;
-use super::feature_level::REVOCATION;
+use super::command::{DeclareDestroyed, RemoveMember};
+use super::feature_level::{KEY_ERASURE, REVOCATION};
 use super::rotation::RotatedKey::{self, Authority, ServiceAccount};
-use super::{ClusterState, CommandOutcome, CommandRefusal, RefusalKind};
+use super::{
+    AuditAction, AuditActor, ClusterState, CommandOutcome, CommandRefusal, QuorumEvidence,
+    RefusalKind,
+};
 
 /// The keys that give access to every cluster.
 const CLUSTER_KEYS: [RotatedKey; 2] = [Authority(Machine), Authority(Etcd)];
@@ -33,7 +36,35 @@ pub(super) struct KeyHolder {
     precedes_rotation: bool,
 }
 
+impl DeclareDestroyed {
+    pub(super) fn audit_action(&self) -> AuditAction {
+        if self.by == AuditActor::Node(self.node) {
+            AuditAction::EraseKeys
+        } else {
+            AuditAction::DeclareDestroyed
+        }
+    }
+}
+
 impl ClusterState {
+    /// Returns true if the others surely have all of a node's data, so that its removal may erase them with the keys.
+    ///
+    /// A node that answers the leader has the leader's history. A silent one may have a newer one, and one that is
+    /// removed by force may have the last data of etcd. Of two replicas that differ, either may be the right one.
+    pub fn may_erase_keys(&self, evidence: &QuorumEvidence, remove: &RemoveMember) -> bool {
+        let node = &remove.node;
+        self.feature_level() >= KEY_ERASURE
+            && self.is_control_plane(node)
+            && evidence.answers(node)
+            && !remove.force
+            && !self.disagreeing().contains(node)
+    }
+
+    /// Returns true if the removal of this node has ordered it to erase its keys.
+    pub fn must_erase_keys(&self, node: &NodeId) -> bool {
+        self.tombstone(node).is_some_and(|gone| gone.erases_keys)
+    }
+
     /// The removed nodes that know keys in use, each with these keys.
     pub fn key_holders(&self) -> impl Iterator<Item = (NodeId, BTreeSet<RotatedKey>)> {
         self.key_holders.iter().filter_map(|holder| {

@@ -68,6 +68,9 @@ pub struct Tombstone {
     /// The node must delete its state, and then do this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset: Option<PowerAction>,
+    /// The node must erase the cluster's keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub erases_keys: bool,
 }
 
 /// The last step of a node's reset.
@@ -147,8 +150,21 @@ impl Registry {
         if let Some(member) = self.members.remove(id) {
             let name = member.name.clone();
             Arc::make_mut(&mut self.names).remove(&(name_hash(&name), *id));
-            let tombstone = Tombstone { name, removed_index: at.index, removed_at: at.now, reset };
+            let tombstone = Tombstone {
+                name,
+                removed_index: at.index,
+                removed_at: at.now,
+                reset,
+                erases_keys: false,
+            };
             self.removed.insert(*id, Arc::new(tombstone));
+        }
+    }
+
+    /// Orders a removed node to erase the cluster's keys.
+    pub(super) fn order_erasure(&mut self, id: &NodeId) {
+        if let Some(gone) = self.tombstone(id).cloned() {
+            self.removed.insert(*id, Arc::new(Tombstone { erases_keys: true, ..gone }));
         }
     }
 }
@@ -309,6 +325,7 @@ mod tests {
             removed_index: LogIndex(1),
             removed_at: UnixMillis::from_millis(1),
             reset: None,
+            erases_keys: false,
         });
         let mut registry = Registry::default();
         for number in 1..limits::MAX_IDENTITIES {

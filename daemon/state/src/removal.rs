@@ -11,6 +11,7 @@
 //! [`ClusterState::apply`] the last one.
 
 mod etcd_quorum;
+mod loss;
 mod refusal;
 
 use muster_messages::OperatorMethod;
@@ -25,6 +26,7 @@ use super::{
     QuorumEvidence, RefusalKind,
 };
 use etcd_quorum::EtcdQuorum;
+pub use loss::RemovalLoss;
 use refusal::{OR_REMOVE, at_risk, no_majority};
 
 /// The steps of an allowed removal.
@@ -35,7 +37,7 @@ pub struct RemovalPlan {
     /// In this order. [`RemovalStep::Commit`] is the last one.
     pub steps: Vec<RemovalStep>,
     /// The cost of a removal that needs force. `None` for any other.
-    pub loss: Option<String>,
+    pub loss: Option<RemovalLoss>,
 }
 
 /// One step of a removal. Each may be repeated.
@@ -127,7 +129,7 @@ fn check_etcd(
     evidence: &QuorumEvidence,
     remove: &RemoveMember,
     name: &NodeName,
-) -> Result<Option<String>, CommandRefusal> {
+) -> Result<Option<RemovalLoss>, CommandRefusal> {
     if state.is_removed(&remove.node) {
         return Ok(None);
     }
@@ -147,7 +149,7 @@ fn check_etcd(
     let ends_etcd = etcd == EtcdQuorum::Ends && evidence.answers(&remove.node) && has_data();
     match etcd.refusal(state, name) {
         Some(refusal) if !remove.force || ends_etcd => Err(refusal),
-        Some(_) | None => Ok(etcd.loss(state)),
+        Some(_) | None => Ok(etcd.loss()),
     }
 }
 
@@ -180,6 +182,9 @@ impl ClusterState {
             // An operator's own removal of that node keeps its data.
             let reset = self.power_action_of(&node).filter(|_| remove.by == AuditActor::Cluster);
             self.remove_member(at, &node, reset);
+            if remove.erases_keys {
+                self.members.order_erasure(&node);
+            }
         }
         Ok(CommandOutcome::Removed { node, name })
     }
@@ -215,7 +220,7 @@ impl ClusterState {
         reset: Option<PowerAction>,
     ) {
         self.add_key_holder(node);
-        self.etcd.remove_node(node);
+        self.etcd.remove_node(node, self.feature_level());
         self.checkpoints.remove(node);
         self.roles.forget(node);
         self.members.remove(node, at, reset);

@@ -181,6 +181,7 @@ pub fn members(state: &ClusterState, live: &LiveStatus) -> wire::MembersReply {
         stale_for_ms: live.stale_for.map_or_default(whole_millis),
         cluster_name: state.birth().map_or_default(|b| b.cluster_name.clone()),
         cluster_id: state.birth().map_or_default(|b| b.cluster_id.to_string()),
+        key_holders: state.key_holders().map(|(node, _)| node.to_string()).collect(),
     }
 }
 

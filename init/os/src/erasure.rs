@@ -10,28 +10,27 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use crate::report::{DiskStep, DiskWork};
 use crate::run::run;
 
-/// Bytes at each end that are always written. A disk ignores a discard of less than its own unit.
-const EDGE: u64 = 64 << 20;
+/// Bytes up to which a device is written without trying a discard.
+const SMALL: u64 = 256 << 20;
 
-/// Number and size of the blocks that show the effect of a discard.
-const SAMPLES: u64 = 1024;
-const BLOCK: usize = 4096;
+/// Bytes that are read, and written if they are not all zeros.
+const PIECE: usize = 4 << 20;
 
 /// Erases the first bytes of a device.
 pub(crate) fn zero(device: &str, bytes: u64) -> Result<()> {
     let _step = DiskStep::begin(&format!("erases {device}"), DiskWork::Erase, device, Some(bytes));
-    let discard = |bytes: u64| {
-        run("blkdiscard", &["--force", "--length", &bytes.to_string(), device]).is_ok()
-    };
+    let discard =
+        || run("blkdiscard", &["--force", "--length", &bytes.to_string(), device]).is_ok();
     let zeroed = File::options().read(true).write(true).open(device).and_then(|file| {
-        let zero = |how, at, bytes| fallocate(&file, how | FallocateFlags::KEEP_SIZE, at, bytes);
+        let zero = |how| fallocate(&file, how | FallocateFlags::KEEP_SIZE, 0, bytes);
         // A hole needs the disk's command for zeros, which Linux uses with no SATA disk.
-        if zero(FallocateFlags::PUNCH_HOLE, 0, bytes).is_err() {
-            if bytes > 4 * EDGE && is_zeroed_by(discard, &file, bytes)? {
-                zero(FallocateFlags::ZERO_RANGE, 0, EDGE)?;
-                zero(FallocateFlags::ZERO_RANGE, bytes - EDGE, EDGE)?;
+        if zero(FallocateFlags::PUNCH_HOLE).is_err() {
+            if bytes > SMALL && discard() {
+                let text = format!("checks the erasure of {device}");
+                let _check = DiskStep::begin(&text, DiskWork::Read, device, Some(bytes));
+                overwrite_remains(&file, bytes)?;
             } else {
-                zero(FallocateFlags::ZERO_RANGE, 0, bytes)?;
+                zero(FallocateFlags::ZERO_RANGE)?;
             }
         }
         file.sync_all()
@@ -39,48 +38,44 @@ pub(crate) fn zero(device: &str, bytes: u64) -> Result<()> {
     zeroed.with_context(|| format!("cannot erase {device}"))
 }
 
-/// Discards a device, and returns true if that has left zeros. A disk may ignore a discard, and to read all of it would
-/// take as long as to write it. So samples are marked before, and read afterwards.
-fn is_zeroed_by(discard: impl Fn(u64) -> bool, device: &File, bytes: u64) -> io::Result<bool> {
-    if !discard(EDGE) {
-        return Ok(false);
-    }
-    let step = (bytes - 2 * EDGE) / SAMPLES / BLOCK as u64 * BLOCK as u64;
-    let samples = (0..SAMPLES).map(|number| EDGE + number * step);
-    let mut block = [0xff; BLOCK];
-    samples.clone().try_for_each(|at| device.write_all_at(&block, at))?;
-    device.sync_all()?;
-    if !discard(bytes) {
-        return Ok(false);
-    }
+/// Overwrites what a discard has left. A disk may skip any part of one, so all is read. Zeros everywhere would fill a
+/// thin disk, and wear an SSD.
+fn overwrite_remains(device: &File, bytes: u64) -> io::Result<()> {
     fadvise(device, 0, None, Advice::DontNeed)?;
-    for at in samples {
-        device.read_exact_at(&mut block, at)?;
-        if block != [0; BLOCK] {
-            return Ok(false);
+    let (zeros, mut found) = (vec![0; PIECE], vec![0; PIECE]);
+    for at in (0..bytes).step_by(PIECE) {
+        let length = usize::try_from(bytes - at).map_or(PIECE, |left| left.min(PIECE));
+        let (zeros, found) = (&zeros[..length], &mut found[..length]);
+        // A sector that cannot be read now may be readable later.
+        if device.read_exact_at(found, at).is_err() || found != zeros {
+            device.write_all_at(zeros, at)?;
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
+    /// The bug: 1,024 samples decided whether the whole disk counted as erased.
     #[test]
-    fn a_discard_is_trusted_only_if_all_of_the_device_reads_as_zeros() {
-        let (device, size) = (tempfile::tempfile().unwrap(), 8 * EDGE);
-        device.set_len(size).unwrap();
-        let punch = |bytes| {
-            fallocate(&device, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, bytes)
-                .is_ok()
+    fn every_byte_that_a_discard_has_skipped_is_overwritten_and_nothing_else() {
+        let (device, bytes) = (tempfile::tempfile().unwrap(), 2 * SMALL + 512);
+        let skipped = [0, SMALL + 4097, bytes - 1];
+        for at in skipped.into_iter().chain([bytes]) {
+            device.write_all_at(b"k", at).unwrap();
+        }
+        overwrite_remains(&device, bytes).unwrap();
+        let read = |at| {
+            let mut byte = [1];
+            device.read_exact_at(&mut byte, at).unwrap();
+            byte[0]
         };
-        assert!(is_zeroed_by(punch, &device, size).unwrap());
-        assert!(!is_zeroed_by(|_| false, &device, size).unwrap(), "no discard");
-        assert!(!is_zeroed_by(|_| true, &device, size).unwrap(), "an ignored one");
-        assert!(
-            !is_zeroed_by(|bytes| punch(bytes / 4 * 3), &device, size).unwrap(),
-            "a partial one"
-        );
+        assert_eq!(skipped.map(read), [0; 3]);
+        assert_eq!(read(bytes), b'k', "beyond the range");
+        assert!(device.metadata().unwrap().blocks() * 512 < SMALL / 4, "a thin disk was filled");
     }
 }

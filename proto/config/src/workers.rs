@@ -89,6 +89,17 @@ pub fn scrub(text: &str, may_stay: impl Fn(&str) -> bool) -> Option<Zeroizing<St
     (!paths.is_empty()).then(|| Zeroizing::new(format!("{SCRUBBED}{}", write::document(&root))))
 }
 
+/// Returns the document of a removed node without the cluster's keys, and without its comments. `None` if it has no
+/// key. Its tokens stay, so that the machine can join again.
+pub fn without_keys(text: &str) -> Option<Zeroizing<String>> {
+    let mut root = tree::load(text, &mut Problems::default())?;
+    let before = Zeroizing::new(write::document(&root));
+    for path in secret_paths().filter(|path| *path != TOKEN.path()) {
+        remove_everywhere(&mut root, path);
+    }
+    Some(Zeroizing::new(write::document(&root))).filter(|after| *after != before)
+}
+
 /// Returns true for a result of [`scrub`].
 pub fn is_scrubbed(text: &str) -> bool {
     text.starts_with(SCRUBBED)

@@ -51,6 +51,7 @@ with_call_actions! {
     FollowObject "follow-object" "a change from the MusterConfig object began a step, ended or was resumed";
     RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
     DeclareDestroyed "declare-destroyed" "an admin said that the machine of a removed control-plane node is destroyed";
+    EraseKeys "erase-keys" "a removed control-plane node confirmed that it has erased the keys of the CAs";
     OsMaintenance "os-maintenance" "a control-plane node admitted a request in the maintenance mode of Muster OS";
     Recover "recover" "the cluster was continued without its majority";
     EtcdRestore "etcd-restore" "a restore of etcd began, replaced the data, failed or was aborted";

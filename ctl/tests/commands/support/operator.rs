@@ -23,6 +23,9 @@ pub(super) struct ScriptedOperator(pub(super) Arc<MockCluster>);
 
 type Reply<T> = Result<Response<T>, Status>;
 
+/// The record of a chunk of an archive that the nodes have kept.
+const KEPT_CHUNK: &str = "upload_image_chunk";
+
 impl ScriptedOperator {
     /// Records the call and applies the script, before any reply.
     async fn record_call<T>(&self, call: &str, request: &Request<T>) -> Result<(), Status> {
@@ -101,6 +104,35 @@ impl Operator for ScriptedOperator {
         let (version, node) = ("0.1.0".to_owned(), "cp-1".to_owned());
         let feature_levels = Some(self.0.script.lock().unwrap().feature_levels.clone());
         Ok(Response::new(VersionReply { version, node, feature_levels, ..VersionReply::default() }))
+    }
+
+    /// worker-1 is off. The wait for it is so long that the other nodes discard their uploads.
+    async fn upload_image_chunk(
+        &self,
+        request: Request<wire::UploadImageChunkRequest>,
+    ) -> Reply<wire::UploadImageChunkReply> {
+        let off = request.get_ref().nodes.iter().filter(|node| *node == "worker-1");
+        let failures: Vec<_> = off
+            .map(|node| wire::upload_image_chunk_reply::Failure {
+                node: node.clone(),
+                reason: "worker-1 did not answer".to_owned(),
+                silent: true,
+            })
+            .collect();
+        self.record_call(if failures.is_empty() { KEPT_CHUNK } else { "lost_chunk" }, &request)
+            .await?;
+        Ok(Response::new(wire::UploadImageChunkReply { failures }))
+    }
+
+    async fn import_images(
+        &self,
+        request: Request<wire::ImportImagesRequest>,
+    ) -> Reply<wire::ImagesReply> {
+        if !self.0.received.lock().unwrap().calls.iter().any(|call| call == KEPT_CHUNK) {
+            return Err(Status::failed_precondition("it lacks a part of the archive"));
+        }
+        self.record_call("import_images", &request).await?;
+        Ok(Response::new(wire::ImagesReply::default()))
     }
 
     async fn start_rollout(
@@ -193,7 +225,7 @@ impl Operator for ScriptedOperator {
         request: Request<wire::RemoveNodeRequest>,
     ) -> Reply<RemoveNodeReply> {
         self.record_call("remove_node", &request).await?;
-        let wire::RemoveNodeRequest { node: id, force, confirmed_loss } = request.into_inner();
+        let wire::RemoveNodeRequest { node: id, force, confirmed_loss, .. } = request.into_inner();
         assert_eq!(
             force,
             confirmed_loss == "etcd will have no majority",
@@ -205,7 +237,7 @@ impl Operator for ScriptedOperator {
         }
         assert_eq!(id, id_of("worker-1"), "a removal uses the id");
         self.lose_reply()?;
-        Ok(Response::new(RemoveNodeReply { name: "worker-1".to_owned(), id }))
+        Ok(Response::new(RemoveNodeReply { name: "worker-1".to_owned(), id, erases_keys: false }))
     }
 
     async fn plan_removal(
@@ -236,11 +268,13 @@ impl Operator for ScriptedOperator {
             after,
             answering: vec!["cp-2".to_owned()],
             silent: vec!["cp-3".to_owned()],
+            erases_keys: false,
             loss: if request_force && is_worker {
                 "etcd will have no majority".to_owned()
             } else {
                 String::new()
             },
+            cost: None,
         }))
     }
 
@@ -313,7 +347,10 @@ impl Operator for ScriptedOperator {
         let member = wire::EtcdMemberStatus { node, unreachable, ..Default::default() };
         // A node orders them by id.
         let other = wire::EtcdMemberStatus { node: "cp-2".to_owned(), ..Default::default() };
-        Ok(Response::new(wire::EtcdStatusReply { members: vec![other, member] }))
+        Ok(Response::new(wire::EtcdStatusReply {
+            members: vec![other, member],
+            ..Default::default()
+        }))
     }
 
     async fn etcd_snapshot(

@@ -44,6 +44,7 @@ pub use rejections::{audit, rejection_queue};
 
 use crate::audit::stop_notice;
 use crate::machine::convert;
+use crate::membership::key_erasure;
 use crate::process::{clock, clock_control};
 use crate::raft::RaftGroup;
 use crate::status::LocalNode;
@@ -367,7 +368,8 @@ impl HelloHandler for HelloService {
                     Some(PowerAction::PowerOff) => renew_reply::Reset::PowerOff,
                 };
                 let reply = self.renew_reply(self.renew_member(&state, &caller), state.timeline());
-                RenewReply { reset: reset.into(), ..reply }
+                let erases_keys = state.must_erase_keys(&caller.node_id);
+                RenewReply { reset: reset.into(), erases_keys, ..reply }
             }
             None => self.renew_reply(refuse_renewal(Reason::NotNow, ""), Timeline::default()),
         })
@@ -394,6 +396,13 @@ impl HelloHandler for HelloService {
         };
         let may_write = || self.joins.try_acquire(caller.node_id);
         stop_notice::record(&group, caller.node_id, reason, may_write).await
+    }
+
+    async fn record_erasure(&self, caller: &RpcCaller) -> Result<(), Status> {
+        let HelloStage::ControlPlane(group, state) = self.stage() else {
+            return Err(Status::unavailable(""));
+        };
+        key_erasure::record(&group, &state, caller.node_id).await
     }
 
     async fn anchor(

@@ -55,7 +55,10 @@ impl OperatorContext {
         let plan = decide_removal(&state, &evidence, &remove).map_err(refusal_status)?;
         let members = muster_state::view::members(&state, &self.seen(None)).members;
         let member = members.into_iter().find(|member| member.id == node.to_string());
-        Ok(plan_message(&state, &evidence, plan, member))
+        // `musterctl` uses force only for a removal that has a loss.
+        let remove = RemoveMember { force: plan.loss.is_some(), ..remove };
+        let erases_keys = state.may_erase_keys(&evidence, &remove);
+        Ok(wire::PlanRemovalReply { erases_keys, ..plan_message(&state, &evidence, plan, member) })
     }
 }
 
@@ -86,6 +89,8 @@ fn plan_message(
         after: Some(failure_tolerance(state, evidence, Some(&node))),
         answering: names(answering),
         silent: names(silent),
-        loss: loss.unwrap_or_default(),
+        erases_keys: false,
+        loss: loss.as_ref().map_or_default(|loss| loss.describe(state)),
+        cost: loss.as_ref().map(muster_state::RemovalLoss::to_wire),
     }
 }

@@ -17,6 +17,9 @@ use muster_types::NodeName;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::name::NameSources;
+use crate::machine::last_start::LastStart;
+use crate::machine::node_paths::DEFAULT_CONFIG;
+use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
 use crate::startup::args::STDIN;
 
@@ -41,7 +44,7 @@ pub(super) struct Configured {
 }
 
 impl ConfigFile {
-    pub(super) fn read(path: &Path) -> Result<Self, FatalError> {
+    pub(crate) fn read(path: &Path) -> Result<Self, FatalError> {
         Ok(Self { path: path.to_owned(), text: read(path)? })
     }
 
@@ -79,7 +82,18 @@ impl ConfigFile {
             Some(name) => name,
             None => "localhost".parse().expect("a node name"),
         };
-        Ok(self.effective(&name, None)?.config.state_dir)
+        let state_dir = self.effective(&name, None)?.config.state_dir;
+        Ok(self.state_dir_of_former_name(sources).unwrap_or(state_dir))
+    }
+
+    /// A member keeps its name when the host name changes, and so the directory that a patch gives to that name.
+    fn state_dir_of_former_name(&self, sources: &NameSources) -> Option<PathBuf> {
+        if sources.given.is_some() || self.path != Path::new(DEFAULT_CONFIG) {
+            return None;
+        }
+        let LastStart { name, state_dir, .. } = LastStart::load()?;
+        let is_unchanged = self.effective(&name, None).ok()?.config.state_dir == state_dir;
+        (is_unchanged && StateDir::membership_in(&state_dir).exists()).then_some(state_dir)
     }
 
     /// Returns the configuration of the node with that name. `role` is that of a member.

@@ -1,7 +1,8 @@
 //! The start of a machine whose cluster has given way.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use muster_config::NodeConfig;
 use muster_types::Role;
 use muster_units::facts;
 
@@ -14,16 +15,25 @@ use crate::startup::args::Args;
 /// Sets the state aside, except for the files that `node.yaml` names in either role. Blocks.
 pub fn leave_former_cluster(args: &Args, state_dir: &Path) -> Result<(), FatalError> {
     let file = ConfigFile::read(&args.config)?;
+    former_cluster::set_aside(state_dir, paths_in_use(args, &in_either_role(args, &file)?))
+}
+
+/// Returns this machine's configuration for each role in which it is valid.
+pub(crate) fn in_either_role(
+    args: &Args,
+    file: &ConfigFile,
+) -> Result<Vec<NodeConfig>, FatalError> {
     let given = args.name.clone().or(file.hostname()?);
     let name = NameSources { given, host: facts::hostname() }.provisional();
     let name = name.unwrap_or_else(|| "localhost".parse().expect("a node name"));
-    let in_use_as = |role| {
-        let config = file.effective(&name, Some(role))?.config;
-        Ok(role_change::paths_of_config(&config, &args.config))
-    };
-    let in_use = match [Role::Worker, Role::ControlPlane].map(in_use_as) {
-        [Err(error), Err(_)] => return Err(error),
-        either => either.into_iter().flatten().flatten().collect(),
-    };
-    former_cluster::set_aside(state_dir, in_use)
+    let in_role = |role| Ok(file.effective(&name, Some(role))?.config);
+    match [Role::Worker, Role::ControlPlane].map(in_role) {
+        [Err(error), Err(_)] => Err(error),
+        either => Ok(either.into_iter().flatten().collect()),
+    }
+}
+
+/// Returns `node.yaml`, and the files that these configurations name.
+pub(crate) fn paths_in_use(args: &Args, configs: &[NodeConfig]) -> Vec<PathBuf> {
+    configs.iter().flat_map(|config| role_change::paths_of_config(config, &args.config)).collect()
 }

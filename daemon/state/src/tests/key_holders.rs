@@ -2,11 +2,13 @@ use muster_pki::authority::AuthorityKind::{Etcd, Machine};
 use muster_types::{FeatureLevel, Role};
 
 use super::rollout::{grant, options, settle};
-use crate::command::{AdmitMember, DeclareDestroyed, RaiseFeatureLevel, StartRollout};
+use crate::command::{
+    AdmitMember, DeclareDestroyed, RaiseFeatureLevel, RemoveMember, StartRollout,
+};
 use crate::fixtures::*;
 use crate::rollout::Disruption;
 use crate::rotation::{ReplacementKeys, RotatedKey, RotationPhase, names};
-use crate::{Command, CommandOutcome, MemberReport, RefusalKind};
+use crate::{AuditActor, Command, CommandOutcome, MemberReport, QuorumEvidence, RefusalKind};
 
 pub(crate) fn destroyed(node: u8, operator: u8) -> Command {
     Command::DeclareDestroyed(DeclareDestroyed { node: id(node), by: by(operator) })
@@ -89,4 +91,29 @@ fn a_removal_at_a_released_level_records_no_keys() {
     let mut replica = cluster(5);
     replica.run(remove(5));
     assert!(replica.state.is_removed(&id(5)) && replica.state.key_holders.is_empty());
+}
+
+#[test]
+fn only_a_node_whose_data_the_others_have_is_ordered_to_erase_its_keys() {
+    let evidence = QuorumEvidence {
+        leader: id(1),
+        voters: (1..=5).map(id).collect(),
+        acknowledged: (1..=4).map(id).collect(),
+        etcd_silent: [].into(),
+    };
+    let of = |node| RemoveMember::new(id(node), by(ADMIN));
+    let mut replica = cluster(7);
+    let state = &replica.state;
+    assert!(state.may_erase_keys(&evidence, &of(4)));
+    assert!(!state.may_erase_keys(&evidence, &of(5)), "a silent node");
+    assert!(!state.may_erase_keys(&evidence, &of(6)), "a worker");
+    assert!(!state.may_erase_keys(&evidence, &RemoveMember { force: true, ..of(4) }));
+    assert!(!cluster(6).state.may_erase_keys(&evidence, &of(4)));
+
+    replica.run(Command::Remove(RemoveMember { erases_keys: true, ..of(4) }));
+    replica.run(remove(5));
+    assert_eq!([4, 5].map(|node| replica.restored().must_erase_keys(&id(node))), [true, false]);
+    let confirmation = DeclareDestroyed { node: id(4), by: AuditActor::Node(id(4)) };
+    replica.done(Command::DeclareDestroyed(confirmation));
+    assert_eq!(holders(&replica), ["node-5: machine etcd"]);
 }

@@ -132,6 +132,11 @@ pub trait HelloHandler: Send + Sync + 'static {
         Err(Status::permission_denied(""))
     }
 
+    /// Records that a removed node, authenticated by its key alone, has erased the cluster's keys.
+    async fn record_erasure(&self, _caller: &RpcCaller) -> Result<(), Status> {
+        Err(Status::permission_denied(""))
+    }
+
     /// Returns the anchor for an operator to pin.
     async fn anchor(
         &self,

@@ -177,6 +177,10 @@ impl Hello for AuthenticatingHelloServer {
             self.handler.record_stop(&caller, &request.get_ref().stop_reason).await?;
             return Ok(Response::new(RenewReply::default()));
         }
+        if request.get_ref().has_erased_keys {
+            self.handler.record_erasure(&caller).await?;
+            return Ok(Response::new(RenewReply::default()));
+        }
         if request.get_ref().clock_only {
             let clock = self.handler.clock(&caller);
             return Ok(Response::new(RenewReply { clock, ..RenewReply::default() }));

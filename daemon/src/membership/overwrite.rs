@@ -1,0 +1,52 @@
+//! Overwrites a file before its deletion, which alone would leave the content readable on the disk.
+
+use std::ffi::CStr;
+use std::os::fd::BorrowedFd;
+
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, ResolveFlags, SeekFrom, Stat, fstat, openat2, seek, statat,
+};
+use rustix::io::{Errno, pwrite};
+
+/// Bytes of one write.
+const PIECE: u32 = 256 << 10;
+
+/// With another name, a file is somebody's copy.
+fn is_own_file(about: &Stat) -> bool {
+    FileType::from_raw_mode(about.st_mode) == FileType::RegularFile && about.st_nlink == 1
+}
+
+/// Writes zeros over an entry of a directory, if it is a regular file. Follows no link, and does not sync.
+pub(super) fn with_zeros(directory: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
+    // To open a device may have effects.
+    if !is_own_file(&statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?) {
+        return Ok(());
+    }
+    let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = match openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
+        // A program that runs.
+        Err(Errno::TXTBSY) => return Ok(()),
+        opened => opened?,
+    };
+    // A container may have replaced it meanwhile.
+    if !is_own_file(&fstat(&file)?) {
+        return Ok(());
+    }
+    let size = seek(&file, SeekFrom::End(0))?;
+    let zeros = vec![0; PIECE as usize];
+    let mut at = 0;
+    while at < size {
+        // Holes are skipped: a sparse file may be larger than its disk.
+        at = match seek(&file, SeekFrom::Data(at)) {
+            Err(Errno::NXIO) => break,
+            found => found?,
+        };
+        let end = seek(&file, SeekFrom::Hole(at))?;
+        while at < end {
+            let length =
+                usize::try_from(end - at).map_or(zeros.len(), |left| left.min(zeros.len()));
+            at += pwrite(&file, &zeros[..length], at)? as u64;
+        }
+    }
+    Ok(())
+}
