@@ -10,6 +10,7 @@ mod staging;
 mod sysctls;
 mod systemd;
 mod teardown;
+mod token_check;
 mod units;
 mod versions;
 

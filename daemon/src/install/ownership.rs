@@ -1,11 +1,13 @@
 //! What an installation must not take over: a member of another cluster, and files of the administrator.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use muster_config::{ConfigDocument, NodeConfig};
+use muster_pki::Zeroizing;
 
 use super::sysctls::SYSCTL_FILE;
+use super::token_check;
 use super::units::{HEADER, KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
 use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::process::fatal::FatalError;
@@ -61,23 +63,44 @@ pub(super) fn check_cluster(args: &Args, checked: &CheckedStartup) -> Result<boo
             checked.state_dir().display()
         )));
     };
-    let has_same_token = membership.token_id.as_ref().is_none_or(|id| id == checked.token_id());
-    if has_same_token || shares_an_operator(Path::new(DEFAULT_CONFIG), checked.config()) {
+    let token = checked.token();
+    let Some(former) = membership.token_id.as_ref().filter(|former| **former != token.id) else {
+        return Ok(true);
+    };
+    let installed = installed_config(checked.config());
+    if installed
+        .as_ref()
+        .is_some_and(|installed| installed.token.expose() == checked.config().token.expose())
+    {
         return Ok(true);
     }
+    // One admin's key may serve several clusters, so it counts only while the cluster cannot tell.
+    let has_operator = installed.is_some_and(|old| shares_an_operator(&old, checked.config()));
+    let why = match token_check::is_known(&membership, token) {
+        Some(true) => return Ok(true),
+        Some(false) => "that cluster does not know the token",
+        None if !former.is_join_only() && !token.id.is_join_only() => "the founding tokens differ",
+        None if has_operator => return Ok(true),
+        None => "the token and all operators differ",
+    };
     Err(FatalError::Machine(format!(
-        "this machine belongs to another cluster named {:?} ({}): the token and all operators differ; nothing was \
-         changed\nif it is the same cluster, copy the file to {DEFAULT_CONFIG} first; {ABANDON}",
+        "this machine belongs to another cluster named {:?} ({}): {why}; nothing was changed\n\
+         if it is the same cluster, copy the file to {DEFAULT_CONFIG} first; {ABANDON}",
         membership.cluster_name,
         membership.cluster_id.short()
     )))
 }
 
+/// Returns the configuration that the installed file gives to the node of `new`.
+fn installed_config(new: &NodeConfig) -> Option<NodeConfig> {
+    let text = Zeroizing::new(muster_config::decode_text(&fs::read(DEFAULT_CONFIG).ok()?).ok()?);
+    let document = ConfigDocument::parse(&text, &|_| Ok(()));
+    let document = document.or_else(|_| ConfigDocument::parse_without_token(&text));
+    document.and_then(|document| document.effective(&new.name)).ok()
+}
+
 /// A member may get a new token, but `musterctl init` also makes a new operator.
-fn shares_an_operator(installed: &Path, new: &NodeConfig) -> bool {
-    let text =
-        muster_config::decode_text(&fs::read(installed).unwrap_or_default()).unwrap_or_default();
-    let old = ConfigDocument::parse_without_token(&text).and_then(|old| old.effective(&new.name));
+fn shares_an_operator(old: &NodeConfig, new: &NodeConfig) -> bool {
     let is_in_new = |key| new.cluster.operators.iter().any(|one| one.key == key);
-    old.is_ok_and(|old| old.cluster.operators.into_iter().any(|one| is_in_new(one.key)))
+    old.cluster.operators.iter().any(|one| is_in_new(one.key))
 }

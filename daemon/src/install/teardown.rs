@@ -13,6 +13,7 @@ use super::staging::{at, ignore_missing};
 use super::systemd::{InstallLock, SERVICE, systemctl};
 use super::units::{KUBERNETES_FILE, PODS_FILE, SERVICE_FILE};
 use crate::config::worker_file::SOURCE_FILE;
+use crate::machine::last_start;
 use crate::machine::membership_file::NodeMembership;
 use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::machine::state_dir::StateDir;
@@ -116,7 +117,7 @@ fn delete_data(args: &Args, state_dir: Option<&Path>) -> Result<Option<String>, 
             // A mount point or a link stays.
             fs::remove_dir(path).ok();
         }
-        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE, SOURCE_FILE])
+        remove_files(&[DEFAULT_CONFIG, STATE_DIR_FILE, SOURCE_FILE, last_start::FILE])
     };
     delete().map_err(|error| failed(&error))?;
     // The administrator's hooks stay.

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use muster_config::{ClusterConfig, NodeTaint, is_kubernetes_label};
 use muster_kubernetes::api::node_extras::NodeExtras;
-use muster_kubernetes::api::nodes::{CONTROL_PLANE, DesiredNode, KubernetesNode, PATH, shortage};
+use muster_kubernetes::api::nodes::{
+    CONTROL_PLANE, DesiredNode, KubernetesNode, MEMBER, PATH, shortage,
+};
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::api::{
     ApiError, KubernetesApiClient, WriteVerb, conditions, drain, pod_security, rbac,
@@ -123,6 +125,8 @@ fn desired(config: &ClusterConfig, member: &Member, is_cordoned: bool) -> Desire
     let (usual, taints): (Vec<_>, _) =
         taints.partition(|taint| taint.key == CONTROL_PLANE && taint.effect == "NoSchedule");
     DesiredNode {
+        member: member.id.to_string(),
+        is_inherited: false,
         labels: settings.labels,
         extras: NodeExtras { taints, annotations: settings.kubernetes.annotations },
         is_tainted: member.is_control_plane() && settings.kubernetes.taints_control_plane
@@ -147,6 +151,25 @@ async fn keep_rights(
 
 fn name_of(node: &Node) -> Option<NodeName> {
     node.metadata.name.parse().ok()
+}
+
+/// Returns true if a Node has the id of a removed member of its name.
+fn is_marked_for_removed(state: &ClusterState, node: &Node) -> bool {
+    let member = node.metadata.annotation(MEMBER).parse().ok();
+    let gone = member.and_then(|member| state.tombstone(&member));
+    gone.is_some_and(|gone| gone.name.as_str() == node.metadata.name)
+}
+
+/// Returns true for the Node of a removed member, and false for a later one of that name. The mark needs no clock. The
+/// age finds a Node that 0.2.0 has not marked, or whose kubelet has deleted the mark.
+fn is_of_removed(state: &ClusterState, node: &Node) -> bool {
+    let created = node.metadata.creation_timestamp.parse().map(jiff::Timestamp::as_millisecond);
+    let was_there =
+        |at: UnixMillis| created.as_ref().is_ok_and(|created| *created <= at.as_millis());
+    is_marked_for_removed(state, node)
+        || state
+            .removed()
+            .any(|(_, gone)| gone.name.as_str() == node.metadata.name && was_there(gone.removed_at))
 }
 
 /// Makes one pass. Returns false if the conditions of a Node may need another one.
@@ -180,11 +203,15 @@ async fn reconcile(
     for node in nodes {
         let Some(name) = name_of(&node) else { continue };
         let change = match state.member_by_name(&name) {
-            Some(member) => desired(&config, member, holders.contains_key(&name))
-                .patch(&node, was_configured)
-                .map(|patch| (WriteVerb::Merge, patch)),
+            // Its kubelet may have taken the Node of a removed member, and would not register again.
+            Some(member) => DesiredNode {
+                is_inherited: is_marked_for_removed(&state, &node),
+                ..desired(&config, member, holders.contains_key(&name))
+            }
+            .patch(&node, was_configured)
+            .map(|patch| (WriteVerb::Merge, patch)),
             // Any other Node is not Muster's.
-            None => state.removed().any(|(_, removed)| removed.name == name).then(|| {
+            None => is_of_removed(&state, &node).then(|| {
                 (
                     WriteVerb::Delete,
                     json!({"preconditions": {"resourceVersion": node.metadata.resource_version}}),

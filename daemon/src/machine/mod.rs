@@ -6,6 +6,7 @@ pub(crate) mod home;
 pub mod hooks;
 pub mod identity;
 pub mod kept_settings;
+pub(crate) mod last_start;
 pub mod membership_file;
 pub mod node_paths;
 pub mod state_dir;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::directory::with_gossip_addresses;
+use super::directory::GossipAddresses;
 use crate::machine::convert::ReceivedView;
 use crate::machine::membership_file::NodeCertificate;
 use crate::pki::trust_store::TrustStore;
@@ -60,10 +60,13 @@ impl ClusterViewWatcher {
         // Workers start with different control-plane nodes.
         let mut next_peer = usize::from(self.me.as_bytes()[0]);
         let (mut failures, mut limit) = (0, MAX_FAILURES);
+        let mut addresses = GossipAddresses::default();
         while !stop.is_cancelled() {
             let peers: Vec<_> = self.trust.borrow().control_plane().map(|(id, _)| *id).collect();
             if let Some(peer) = peers.get(next_peer % peers.len().max(1)) {
-                let watched = stop.run_until_cancelled(self.watch(*peer, &mut failures)).await;
+                let watched = stop
+                    .run_until_cancelled(self.watch(*peer, &mut failures, &mut addresses))
+                    .await;
                 let status = watched.and_then(Result::err);
                 if let Some(status) = &status {
                     debug!(peer = %peer.short(), %status, "cluster view stream ended");
@@ -86,7 +89,12 @@ impl ClusterViewWatcher {
     }
 
     /// Applies the views of one control-plane node until its stream ends. A view resets `failures`.
-    async fn watch(&self, peer: NodeId, failures: &mut usize) -> Result<(), tonic::Status> {
+    async fn watch(
+        &self,
+        peer: NodeId,
+        failures: &mut usize,
+        addresses: &mut GossipAddresses,
+    ) -> Result<(), tonic::Status> {
         let late = |_| tonic::Status::deadline_exceeded("no view in time");
         let opened = call::open(self.endpoint.channel(peer), self.trust.clone());
         let mut views = timeout(OPEN_TIMEOUT, opened).await.map_err(late)??;
@@ -119,12 +127,16 @@ impl ClusterViewWatcher {
             }
             if let Some((view, registry)) = current.as_ref().filter(|_| is_due) {
                 let seen = liveness.borrow_and_update().clone();
-                self.apply(view, with_gossip_addresses(registry.clone(), &seen)).await;
+                self.apply(view, addresses.merge(registry.clone(), &seen)).await;
                 (gossip_changed, is_due) = (false, false);
                 next_apply = Instant::now() + throttle::delay(registry.len());
             }
+            let followed = current.as_ref().map_or(0, |(view, _)| view.timeline);
             tokio::select! {
                 biased;
+                () = self.trust_store.timeline_above(Timeline(followed)) => {
+                    return Err(tonic::Status::aborted("it has missed a recovery"));
+                }
                 message = views.message() => match message? {
                     Some(view) => next = Some(view),
                     None => return Ok(()),

@@ -1,12 +1,13 @@
 //! The directory: the members that sessions are checked against, and the addresses to dial. It is
-//! the registry, with the addresses from gossip before those of the registry.
+//! the registry, with the addresses from gossip.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use muster_gossip::{Liveness, LivenessState, LivenessView};
+use muster_gossip::{Liveness, LivenessState, LivenessView, NodeMeta};
 use muster_transport::endpoint::{DirectoryEntry, MemberDirectory};
 use muster_types::limits::MAX_ADDRESSES;
-use muster_types::{NodeMap, Role};
+use muster_types::{NodeId, NodeMap, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -31,23 +32,47 @@ pub fn registry(state: &ClusterState) -> MemberDirectory {
     state.members().map(|member| (member.id, Arc::new(peer(member)))).collect()
 }
 
-/// Adds the addresses from gossip before those of the registry, up to [`MAX_ADDRESSES`].
-pub fn with_gossip_addresses(
-    mut registry: MemberDirectory,
-    seen: &NodeMap<Liveness>,
-) -> MemberDirectory {
-    for (id, liveness) in seen.iter().filter(|(_, peer)| peer.state != LivenessState::Unknown) {
-        let Some(meta) = &liveness.meta else { continue };
-        if registry.get(id).is_some_and(|peer| peer.addresses == meta.addresses) {
-            continue;
+/// Merges the addresses from gossip with those of the registry. The ones that have changed last come first.
+///
+/// Gossip knows of a move without a quorum. But it passes that on only for seconds, so a node that was cut off
+/// meanwhile learns of it only from the registry.
+#[derive(Debug, Default)]
+pub struct GossipAddresses {
+    /// What each member has said of itself, and its entry of the registry when that was new.
+    heard: HashMap<NodeId, (Arc<NodeMeta>, Arc<DirectoryEntry>)>,
+}
+
+impl GossipAddresses {
+    /// Returns the registry with both kinds of addresses, up to [`MAX_ADDRESSES`].
+    pub fn merge(
+        &mut self,
+        mut registry: MemberDirectory,
+        seen: &NodeMap<Liveness>,
+    ) -> MemberDirectory {
+        let mut before = std::mem::take(&mut self.heard);
+        for (id, liveness) in seen.iter().filter(|(_, peer)| peer.state != LivenessState::Unknown) {
+            let Some((meta, entry)) = liveness.meta.as_ref().zip(registry.get(id)) else {
+                continue;
+            };
+            let agrees = entry.addresses == meta.addresses;
+            let known = before.remove(id).filter(|(known, _)| !agrees && Arc::ptr_eq(known, meta));
+            let then = known.map_or_else(|| Arc::clone(entry), |(_, then)| then);
+            let is_outdated = then.addresses != entry.addresses;
+            self.heard.insert(*id, (Arc::clone(meta), then));
+            if agrees {
+                continue;
+            }
+            let Some(peer) = registry.get_mut(id).map(Arc::make_mut) else { continue };
+            let (mut first, mut last) =
+                (meta.addresses.clone(), std::mem::take(&mut peer.addresses));
+            if is_outdated {
+                std::mem::swap(&mut first, &mut last);
+            }
+            last.retain(|address| !first.contains(address));
+            peer.addresses = first.into_iter().chain(last).take(MAX_ADDRESSES).collect();
         }
-        let Some(peer) = registry.get_mut(id).map(Arc::make_mut) else { continue };
-        let remembered = std::mem::take(&mut peer.addresses);
-        peer.addresses.clone_from(&meta.addresses);
-        peer.addresses.extend(remembered.into_iter().filter(|a| !meta.addresses.contains(a)));
-        peer.addresses.truncate(MAX_ADDRESSES);
+        registry
     }
-    registry
 }
 
 /// Adds the control-plane members of `known` that this node's state does not have yet. The control plane
@@ -73,13 +98,14 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     let mut states = group.watch_state();
+    let mut addresses = GossipAddresses::default();
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let seen = Arc::clone(&liveness.borrow_and_update());
         let again = Instant::now() + throttle::delay(state.members().len() / SPEED_UP);
         // Until the founding is committed, the directory comes from the birth certificate.
         if state.birth().is_some() {
-            let mut directory = with_gossip_addresses(registry(&state), &seen);
+            let mut directory = addresses.merge(registry(&state), &seen);
             let is_behind = group.leader().is_none_or(|leader| state.member(&leader).is_none());
             if is_behind {
                 let known = Arc::clone(&trust_store.trust().borrow());
@@ -111,15 +137,14 @@ pub async fn run(
 
 #[cfg(test)]
 mod tests {
-    use muster_gossip::NodeMeta;
     use muster_state::Command;
     use muster_state::fixtures::{TestReplica, admit, id, remove};
-    use muster_types::{NodeId, PublicKey};
+    use muster_types::PublicKey;
 
     use super::*;
 
     #[test]
-    fn what_a_member_says_of_itself_comes_before_what_the_registry_remembers() {
+    fn the_addresses_that_have_changed_last_come_first() {
         let id = NodeId::from_bytes([1; 32]);
         let old = "10.0.0.1:50000".parse().unwrap();
         let new = "10.0.0.9:50000".parse().unwrap();
@@ -130,19 +155,31 @@ mod tests {
             addresses: vec![old],
         };
         let registry = MemberDirectory::from([(id, Arc::new(peer))]);
+        let mut addresses = GossipAddresses::default();
         let mut seen = Liveness {
             state: LivenessState::Alive,
             last_heard: None,
             run_number: 1,
             meta: Some(NodeMeta { addresses: vec![new], ..NodeMeta::default() }.into()),
         };
-        let merged = with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen.clone())]));
+        let merged = addresses.merge(registry.clone(), &NodeMap::from([(id, seen.clone())]));
         assert_eq!(merged[&id].addresses, [new, old]);
         seen.meta = Some(NodeMeta { addresses: vec![old], ..NodeMeta::default() }.into());
-        let merged = with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen.clone())]));
+        let merged = addresses.merge(registry.clone(), &NodeMap::from([(id, seen.clone())]));
         assert!(Arc::ptr_eq(&merged[&id], &registry[&id]), "an unchanged entry is not copied");
+        // The bug: this node has missed the news of a move, and kept the former address in front.
+        let entry =
+            DirectoryEntry { addresses: vec![new], ..DirectoryEntry::clone(&registry[&id]) };
+        let moved = MemberDirectory::from([(id, Arc::new(entry))]);
+        for _ in 0..2 {
+            let merged = addresses.merge(moved.clone(), &NodeMap::from([(id, seen.clone())]));
+            assert_eq!(merged[&id].addresses, [new, old]);
+        }
+        seen.meta = Some(NodeMeta { addresses: vec![old], ..NodeMeta::default() }.into());
+        let merged = addresses.merge(moved, &NodeMap::from([(id, seen.clone())]));
+        assert_eq!(merged[&id].addresses, [old, new], "it has moved back");
         seen.meta = None;
-        assert_eq!(with_gossip_addresses(registry.clone(), &NodeMap::from([(id, seen)])), registry);
+        assert_eq!(addresses.merge(registry.clone(), &NodeMap::from([(id, seen)])), registry);
     }
 
     #[test]

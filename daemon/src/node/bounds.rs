@@ -30,7 +30,7 @@ use prost::Message as _;
 
 use crate::machine::convert;
 use crate::machine::membership_file::NodeMembership;
-use crate::membership::directory::with_gossip_addresses;
+use crate::membership::directory::GossipAddresses;
 
 /// Checks a config with so many founders, operators and addresses of a node.
 fn config(founders: usize, operators: usize, addresses: usize) -> Result<(), String> {
@@ -212,7 +212,7 @@ fn ten_thousand_of_the_largest_members_fit_into_the_view_and_the_membership_file
     let admitted =
         Admitted { cluster_id: vec![9; 32], credentials: Some(credentials), ..Admitted::default() };
     let mut membership = NodeMembership::from_admission(&admitted, Role::Worker).unwrap();
-    membership.set_peers(&with_gossip_addresses(known, &seen));
+    membership.set_peers(&GossipAddresses::default().merge(known, &seen));
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("membership.json");
     membership.save(&path).unwrap();

@@ -105,6 +105,8 @@ pub struct KubernetesStatus {
     pub floating_version: Option<ConfigVersion>,
     /// On a control-plane node: the floating addresses for which it does not stand by.
     pub floating: BTreeMap<IpAddr, FloatingAddressStatus>,
+    /// The held addresses for which another machine answers too, each with a description.
+    pub floating_conflicts: BTreeMap<IpAddr, String>,
 }
 
 impl KubernetesStatus {
@@ -138,7 +140,11 @@ impl KubernetesStatus {
                     part.pending.insert(path, "not checked yet".to_owned())
                 }
                 FloatingAddressStatus::Problem(why) => part.failed.insert(path, why.clone()),
-                FloatingAddressStatus::Standby | FloatingAddressStatus::Held => None,
+                FloatingAddressStatus::Held => {
+                    let conflict = self.floating_conflicts.get(address);
+                    conflict.and_then(|why| part.failed.insert(path, why.clone()))
+                }
+                FloatingAddressStatus::Standby => None,
             };
         }
         part
@@ -239,6 +245,19 @@ impl StatusWriter {
             }
             all.insert(address, status);
             true
+        });
+    }
+
+    /// Logs a new conflict.
+    pub fn set_floating_conflict(&self, address: IpAddr, conflict: Option<String>) {
+        self.node.send_if_modified(|node| {
+            let all = &mut node.kubernetes.floating_conflicts;
+            let Some(why) = conflict else { return all.remove(&address).is_some() };
+            let is_new = all.insert(address, why.clone()).is_none_or(|known| known != why);
+            if is_new {
+                warn!(%address, why, "another machine has the floating address too");
+            }
+            is_new
         });
     }
 

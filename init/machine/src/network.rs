@@ -36,7 +36,15 @@ pub struct AddressDetails {
     pub created: u32,
     /// It has the form of Muster's floating addresses.
     pub is_floating: bool,
+    /// keepalived has marked it, or its link has the MAC address of a virtual router.
+    pub is_of_vrrp: bool,
 }
+
+/// The protocol with which keepalived marks its addresses, as it does its routes (`RTPROT_KEEPALIVED`).
+const KEEPALIVED: u8 = 18;
+
+/// Beginnings of the MAC addresses of virtual routers, for IPv4 and IPv6 (RFC 9568).
+const VRRP_MACS: [&str; 2] = ["00:00:5e:00:01:", "00:00:5e:00:02:"];
 
 /// Seconds for which the kernel keeps a floating address that is not renewed: the least that it allows.
 pub const FLOATING_LIFETIME: u32 = 1;
@@ -65,6 +73,9 @@ fn has_floating_form(message: &AddressMessage) -> bool {
 
 /// Returns the details of all addresses.
 pub fn address_details() -> io::Result<HashMap<IpAddr, AddressDetails>> {
+    let mut routers: Vec<_> = links()?.iter().map(interface).collect();
+    routers.retain(|(_, link)| VRRP_MACS.iter().any(|mac| link.hardware_address.starts_with(mac)));
+    let is_marked = |attribute: &AddressAttribute| matches!(attribute, AddressAttribute::Protocol(of) if u8::from(*of) == KEEPALIVED);
     let details = |message: &AddressMessage| {
         let created = message.attributes.iter().find_map(|attribute| match attribute {
             AddressAttribute::CacheInfo(info) => Some(info.cstamp),
@@ -72,7 +83,9 @@ pub fn address_details() -> io::Result<HashMap<IpAddr, AddressDetails>> {
         });
         let flags = message.header.flags.bits();
         let (created, is_floating) = (created.unwrap_or(0), has_floating_form(message));
-        Some((own_address(message)?, AddressDetails { flags, created, is_floating }))
+        let is_of_vrrp = message.attributes.iter().any(is_marked)
+            || routers.iter().any(|(index, _)| *index == message.header.index);
+        Some((own_address(message)?, AddressDetails { flags, created, is_floating, is_of_vrrp }))
     };
     Ok(addresses()?.iter().filter_map(details).collect())
 }

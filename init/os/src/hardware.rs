@@ -26,11 +26,13 @@ const BY_ID: &str = "/dev/disk/by-id";
 const BOOT_TYPES: [&str; 3] =
     ["c12a7328-f81f-11d2-ba4b-00a0c93ec93b", "21686148-6449-6e6f-744e-656564454649", "0xef"];
 
-/// UUIDs that boards have instead of their own.
-const PLACEHOLDER_UUIDS: [&str; 3] = [
+/// UUIDs that boards have instead of their own. `muster-machine-id.service` of the initrd has them too.
+const PLACEHOLDER_UUIDS: [&str; 5] = [
     "00000000-0000-0000-0000-000000000000",
     "ffffffff-ffff-ffff-ffff-ffffffffffff",
     "03000200-0400-0500-0006-000700080009",
+    "00020003-0004-0005-0006-000700080009",
+    "12345678-1234-5678-90ab-cddeefaabbcc",
 ];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -253,4 +255,20 @@ pub fn uuid() -> Option<String> {
 /// Returns the ids by which a patch selects this machine: its UUID, then its MAC addresses.
 pub fn machine_ids() -> Vec<String> {
     uuid().into_iter().chain(links().into_iter().map(|link| link.mac)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_initrd_replaces_the_machine_id_of_each_placeholder() {
+        let unit = include_str!(
+            "../../../deploy/os/initrd/usr/lib/systemd/system/muster-machine-id.service"
+        );
+        let listed = unit.lines().filter_map(|line| {
+            line.strip_prefix("ConditionFirmware=|smbios-field(product_uuid = ")?.strip_suffix(')')
+        });
+        assert_eq!(listed.collect::<Vec<_>>(), PLACEHOLDER_UUIDS);
+    }
 }

@@ -29,7 +29,7 @@ pub struct InterfaceAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressKind {
     Primary,
-    /// An IPv6 address that is newer than another of its subnet: a floating one, or the machine's own that was
+    /// An IPv6 address that comes after another of its subnet: a floating one, or the machine's own that was
     /// assigned again. The kernel may prefer it as a source.
     Additional,
     /// Loopback or link-local.
@@ -37,6 +37,8 @@ pub enum AddressKind {
     /// One other than the primary address of its subnet or interface. Floating addresses (VRRP) are such ones, but
     /// also those of `DHCPv6`.
     Secondary,
+    /// Another program's floating address, in a subnet in which the machine has an address of its own.
+    Floating,
     /// A temporary or deprecated address.
     Expiring,
     /// Address of a network of containers or virtual machines, which is often equal on all machines.
@@ -110,6 +112,7 @@ struct AddressFlags(HashMap<IpAddr, AddressDetails>);
 impl AddressFlags {
     /// For IPv4 this bit means "secondary".
     const TEMPORARY: u8 = 0x01;
+    const NO_DUPLICATE_CHECK: u8 = 0x02;
     const DUPLICATE: u8 = 0x08;
     const DEPRECATED: u8 = 0x20;
     const TENTATIVE: u8 = 0x40;
@@ -123,9 +126,16 @@ impl AddressFlags {
             || address.is_ipv6() && self.any(address, Self::TEMPORARY)
     }
 
-    fn is_older(&self, address: IpAddr, than: IpAddr) -> bool {
+    fn is_of_vrrp(&self, address: IpAddr) -> bool {
+        self.0.get(&address).is_some_and(|known| known.is_of_vrrp)
+    }
+
+    /// Returns true if the first of two IPv6 addresses is more likely the machine's own. A floating address must work
+    /// at once, so its program skips the check for duplicates. Otherwise the older one is.
+    fn comes_before(&self, address: IpAddr, than: IpAddr) -> bool {
+        let rank = |of: &AddressDetails| (of.flags & Self::NO_DUPLICATE_CHECK, of.created);
         let both = self.0.get(&address).zip(self.0.get(&than));
-        both.is_some_and(|(one, other)| one.created < other.created)
+        both.is_some_and(|(one, other)| rank(one) < rank(other))
     }
 }
 
@@ -144,7 +154,9 @@ fn classify(
     let kind = |at: usize| {
         let (interface, own) = &listed[at];
         let is_neighbour = |(name, other): &&(String, AssignedAddress)| {
-            name == interface && other.address.is_ipv4() == own.address.is_ipv4()
+            name == interface
+                && other.address.is_ipv4() == own.address.is_ipv4()
+                && !flags.is_of_vrrp(other.address)
         };
         let mut before = listed[..at].iter().filter(is_neighbour);
         let mut all = listed.iter().filter(is_neighbour);
@@ -154,9 +166,9 @@ fn classify(
             && all.clone().any(|(_, other)| {
                 other.network() == own.network()
                     && !flags.is_expiring(other.address)
-                    && flags.is_older(other.address, own.address)
+                    && flags.comes_before(other.address, own.address)
             });
-        let is_floating =
+        let is_single =
             own.is_host() && all.any(|(_, other)| !other.is_host() && !is_local(other.address));
         // IPv6 has no scope "host". Such an address is deprecated instead, as that of DNS for pods is.
         let is_for_this_machine =
@@ -167,7 +179,9 @@ fn classify(
             AddressKind::Container
         } else if flags.is_expiring(own.address) {
             AddressKind::Expiring
-        } else if is_beside_primary || is_floating {
+        } else if floats_in_own_subnet(&listed[at], &listed, flags) {
+            AddressKind::Floating
+        } else if is_beside_primary || is_single || flags.is_of_vrrp(own.address) {
             AddressKind::Secondary
         } else if is_additional {
             AddressKind::Additional
@@ -181,6 +195,22 @@ fn classify(
         kind: kind(at),
     };
     listed.iter().enumerate().map(address).collect()
+}
+
+/// Returns true for an address that is marked as floating, or has the form that keepalived and kube-vip give theirs,
+/// if the machine has its own in the same subnet. `DHCPv6` uses that form too, so it counts only for IPv4.
+fn floats_in_own_subnet(
+    (interface, address): &(String, AssignedAddress),
+    listed: &[(String, AssignedAddress)],
+    flags: &AddressFlags,
+) -> bool {
+    let is_single = address.is_host() && address.address.is_ipv4();
+    listed.iter().any(|(name, own)| {
+        (flags.is_of_vrrp(address.address) || is_single && name == interface)
+            && !own.is_host()
+            && !flags.is_of_vrrp(own.address)
+            && own.network().is_some_and(|subnet| subnet.contains(address.address))
+    })
 }
 
 fn is_local(address: IpAddr) -> bool {
@@ -255,7 +285,10 @@ mod tests {
             ((*name).to_owned(), subnet)
         };
         let details = flags.iter().zip(0..).map(|(&(address, flags), created)| {
-            (address.parse().unwrap(), AddressDetails { flags, created, is_floating: false })
+            (
+                address.parse().unwrap(),
+                AddressDetails { flags, created, is_floating: false, is_of_vrrp: false },
+            )
         });
         let found = classify(listed.iter().map(parse), &AddressFlags(details.collect()));
         found.into_iter().map(|own| (own.address.to_string(), own.kind)).collect()
@@ -263,7 +296,7 @@ mod tests {
 
     #[test]
     fn floating_addresses_and_those_of_containers_are_told_apart() {
-        use AddressKind::{Container, Local, Primary, Secondary};
+        use AddressKind::{Container, Floating, Local, Primary, Secondary};
         let listed = [
             ("lo", "127.0.0.1/8"),
             ("eth0", "192.0.2.20/24"),
@@ -277,7 +310,7 @@ mod tests {
             ("br0", "10.0.0.1/24"),
         ];
         let expected = [
-            Local, Primary, Secondary, Secondary, Primary, Local, Primary, Container, Container,
+            Local, Primary, Secondary, Floating, Primary, Local, Primary, Container, Container,
             Primary,
         ];
         let found = kinds(&listed, &[("192.0.2.5", 0x81)]);
@@ -289,10 +322,29 @@ mod tests {
     #[test]
     fn a_floating_address_of_muster_is_none_of_the_machine_even_if_it_is_alone() {
         let address: IpAddr = [192, 0, 2, 5].into();
-        let details =
-            AddressDetails { flags: AddressFlags::DEPRECATED, created: 0, is_floating: true };
+        let details = AddressDetails {
+            flags: AddressFlags::DEPRECATED,
+            created: 0,
+            is_floating: true,
+            is_of_vrrp: false,
+        };
         let listed = [("eth0".to_owned(), AssignedAddress { address, prefix: 32 })];
         assert_eq!(classify(listed.into_iter(), &AddressFlags([(address, details)].into())), []);
+    }
+
+    #[test]
+    fn an_address_of_keepalived_is_not_the_machines_own_even_if_it_came_first() {
+        let [floating, own] = [[192, 0, 2, 5], [192, 0, 2, 20]].map(IpAddr::from);
+        let marked = AddressDetails { flags: 0, created: 0, is_floating: false, is_of_vrrp: true };
+        let flags = AddressFlags([(floating, marked)].into());
+        let kinds = |addresses: &[IpAddr]| {
+            let listed = addresses
+                .iter()
+                .map(|&address| ("eth0".to_owned(), AssignedAddress { address, prefix: 24 }));
+            classify(listed, &flags).into_iter().map(|found| found.kind).collect::<Vec<_>>()
+        };
+        assert_eq!(kinds(&[floating]), [AddressKind::Secondary]);
+        assert_eq!(kinds(&[floating, own]), [AddressKind::Floating, AddressKind::Primary]);
     }
 
     #[test]

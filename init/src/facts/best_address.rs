@@ -59,7 +59,7 @@ fn source_toward(peer: SocketAddr) -> Option<IpAddr> {
 }
 
 /// Returns the address at which other machines reach this one. A `kept` address remains the best one
-/// for as long as the machine has it. Otherwise the source address of the routes to most peers comes
+/// for as long as the machine has it, unless it turns out to be floating. Otherwise the source address of the routes to most peers comes
 /// first, then that of the default route, then the lowest one, IPv4 before IPv6.
 pub fn best_address(
     found: &[InterfaceAddress],
@@ -67,9 +67,9 @@ pub fn best_address(
     routes: &RouteSourceAddresses,
     scope: AddressScope,
 ) -> Option<IpAddr> {
-    let kept = kept.filter(|kept| found.iter().any(|own| own.address == *kept));
-    if kept.is_some() {
-        return kept;
+    let kept = found.iter().find(|own| Some(own.address) == kept);
+    if let Some(kept) = kept.filter(|kept| kept.kind != AddressKind::Floating) {
+        return Some(kept.address);
     }
     let is_in_scope = |own: &InterfaceAddress| match scope {
         AddressScope::Routable => own.kind == AddressKind::Primary,
@@ -95,7 +95,7 @@ pub fn best_address(
         let (peers, default) = (weights(own, &routes.to_peers), weights(own, &routes.default));
         (own.kind, Reverse(peers), Reverse(default), own.address.is_ipv6(), own.address)
     });
-    best.map(|own| own.address)
+    best.or(kept).map(|own| own.address)
 }
 
 #[cfg(test)]

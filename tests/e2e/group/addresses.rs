@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
 use muster_tests::lab::{AddressFamilies, LabHost, run};
 use muster_tests::{
-    ClusterPlan, DiscoveryMethod, LabCluster, PausedEtcd, PausedStep, eventually, scenario,
+    ClusterPlan, DiscoveryMethod, LabCluster, PausedEtcd, PausedStep, eventually, scenario, until,
 };
 use serde_json::{Value, json};
 
@@ -106,6 +106,60 @@ fn a_floating_ipv6_address_with_the_prefix_of_its_subnet_is_not_announced() {
         cluster.start_all()?;
         cluster.until_healthy()?;
         assert_addresses(&cluster)
+    });
+}
+
+/// The bug: the address of a virtual router is alone on its link, and was taken as the source of the route.
+#[test]
+fn the_address_of_a_virtual_router_is_not_announced() {
+    scenario("virtual-router", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        cluster.node("cp-1").host.script(
+            "ip link add vrrp.51 link eth0 address 00:00:5e:00:01:33 type macvlan; ip link set vrrp.51 up
+             ip addr add 10.77.0.200/24 dev vrrp.51; ip route replace default dev vrrp.51",
+        )?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        assert_addresses(&cluster)
+    });
+}
+
+/// The bug: the floating address was there before the machine's own, and so counted as that.
+#[test]
+fn a_floating_ipv6_address_that_came_first_is_not_announced() {
+    scenario("floating-first", |lab| {
+        let plan = ClusterPlan { families: AddressFamilies::Ipv6, ..ClusterPlan::of(1) };
+        let mut cluster = LabCluster::plan(lab, &plan)?;
+        let host = &cluster.node("cp-1").host;
+        host.script(&format!(
+            "ip addr del {0}/64 dev eth0; ip addr add fd77::f1/64 dev eth0 nodad; sleep 0.1; ip addr add {0}/64 dev eth0",
+            host.ip()
+        ))?;
+        eventually("the check for duplicates", || {
+            ensure!(host.script("ip -6 addr show tentative")?.trim().is_empty());
+            Ok(())
+        })?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        assert_addresses(&cluster)
+    });
+}
+
+/// The bug: DHCP was late, and the node kept the floating address with which it had joined.
+#[test]
+fn a_member_leaves_a_floating_address_once_the_machine_has_its_own() {
+    scenario("floating-alone", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        let host = cluster.node("worker-1").host.clone();
+        host.script(
+            "ip -4 addr flush dev eth0; ip addr add 10.77.0.200/32 dev eth0; ip route add default dev eth0",
+        )?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        host.script(&format!("ip addr add {}/24 dev eth0", host.ip()))?;
+        until("the own address", Duration::from_mins(1), || {
+            assert_addresses(&cluster).map_err(|error| error.to_string())
+        })
     });
 }
 

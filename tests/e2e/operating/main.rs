@@ -6,6 +6,7 @@ mod config;
 mod dashboard;
 mod first_release_keys;
 mod import;
+mod installed;
 mod limits;
 mod lists;
 mod local;

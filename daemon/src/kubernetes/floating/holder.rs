@@ -4,14 +4,14 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use muster_kubernetes::floating::{ConnectionDrain, FloatingAddress};
+use muster_kubernetes::floating::{ConnectionDrain, FloatingAddress, FloatingAddressError};
 use muster_types::error::chain;
 use muster_units::units::{UnitHealth, UnitPhase, UnitStatus};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::raft::{AddressLease, LEASE_TIME};
 use crate::status::{FloatingAddressStatus, StatusWriter};
@@ -24,6 +24,9 @@ const LIFETIME: Duration = Duration::from_secs(muster_machine::FLOATING_LIFETIME
 
 /// Interval at which the link is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval at which the holder looks for another machine with the address.
+const CONFLICT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time for which a holder's server may be unready. No server is ready during an election of etcd, and a move would
 /// only reset connections.
@@ -110,7 +113,7 @@ impl AddressHolder {
     ) {
         // Renewals go on during a drain, and none is interrupted: its assignment could follow the removal.
         let ending = CancellationToken::new();
-        let (failure, planned) = tokio::join!(
+        let (failure, planned, _) = tokio::join!(
             async {
                 let _end = ending.drop_guard_ref();
                 self.renew(floating, lease, valid_until, &ending).await
@@ -119,7 +122,9 @@ impl AddressHolder {
                 let _end = ending.drop_guard_ref();
                 ending.run_until_cancelled(self.wait_until_leaving(floating)).await
             },
+            ending.run_until_cancelled(self.report_conflicts(floating)),
         );
+        self.status.set_floating_conflict(self.address, None);
         match blocking(move || floating.remove()).await {
             Ok(()) => lease.release(),
             Err(error) => {
@@ -174,6 +179,28 @@ impl AddressHolder {
             if granted.is_none() && assigned_at.elapsed() > LEASE_TIME {
                 return Some(ReleaseCause::NoMajority);
             }
+        }
+    }
+
+    /// Reports another machine that answers for the address. The holder keeps it: the clients have no other. Never returns.
+    async fn report_conflicts(&self, floating: FloatingAddress) {
+        loop {
+            sleep(CONFLICT_INTERVAL).await;
+            let conflict = match blocking(move || Ok(floating.check_uncontested())).await {
+                Ok(Ok(())) => None,
+                Ok(Err(conflict @ FloatingAddressError::InUse { .. })) => {
+                    Some(conflict.to_string())
+                }
+                Ok(Err(error)) => {
+                    debug!(error = chain(&error), "cannot look for another holder");
+                    continue;
+                }
+                Err(error) => {
+                    warn!(error = chain(&error), "the search for another holder has failed");
+                    continue;
+                }
+            };
+            self.status.set_floating_conflict(self.address, conflict);
         }
     }
 

@@ -10,6 +10,7 @@ mod mounts;
 mod name;
 mod ports;
 pub(crate) mod promotion;
+mod state_mounts;
 mod token;
 mod wait;
 
@@ -18,6 +19,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_backup::ChecksumRule;
 use muster_config::NodeConfig;
 use muster_kubernetes::preflight;
 use muster_pki::authority::ImportError;
@@ -36,11 +38,13 @@ pub use wait::wait;
 use self::components::{find_etcd, version_problem};
 pub(crate) use self::config_file::ConfigFile;
 use self::config_file::Configured;
+pub(crate) use self::former_cluster::{in_either_role, paths_in_use};
 pub(crate) use self::mounts::{Mount, mount_points, real_path};
 use self::name::{NameChoice, NameSources};
 use crate::etcd::restore::{self, EtcdRestoreSource};
 use crate::machine::chosen_name::ChosenName;
 use crate::machine::identity::{self, BirthPromises};
+use crate::machine::last_start::LastStart;
 use crate::machine::membership_file::NodeMembership;
 use crate::machine::node_paths::{NodePaths, config_dir};
 use crate::machine::state_dir::StateDir;
@@ -204,6 +208,7 @@ pub(crate) fn check_file(args: Args, file: &ConfigFile) -> Result<CheckedStartup
     }
     let digest = file.digest();
     let given = args.restore_etcd.as_deref().filter(|_| has_etcd);
+    let given = given.map(|file| (file, ChecksumRule::from_option(args.allow_no_checksum)));
     // A machine that was to found a cluster with a snapshot may have become a worker.
     let is_founder = membership.as_ref().is_none_or(|mine| mine.role == Role::ControlPlane);
     let restore_etcd =
@@ -262,11 +267,8 @@ fn check_clock() -> Result<(), StartupBlocker> {
 }
 
 fn check_state_dir(path: &Path) -> Result<(), StartupBlocker> {
-    if let Some(point) = mounts::missing(path) {
-        return Err(StartupBlocker::Unmounted(format!(
-            "the mount of {}, which the state directory needs; mount it, or remove it from /etc/fstab",
-            point.display()
-        )));
+    if let Some(mount) = state_mounts::awaited(path) {
+        return Err(StartupBlocker::Unmounted(mount));
     }
     super::migration::check(path)?;
     StateDir::check(path).map_err(StartupBlocker::Fatal)
@@ -347,9 +349,9 @@ impl CheckedStartup {
         self.addresses.first.local
     }
 
-    /// Returns the id of the configuration's token.
-    pub(crate) fn token_id(&self) -> &muster_pki::token::TokenId {
-        &self.token.id
+    /// Returns the configuration's token.
+    pub(crate) fn token(&self) -> &NodeToken {
+        &self.token
     }
 
     /// Logs what does not keep this node from starting, but needs an operator.
@@ -417,6 +419,8 @@ impl CheckedStartup {
         } else {
             restore::persist(&state, &promises.record, restore_etcd.as_ref())?;
         }
+        let mounts = state_mounts::present(&state_dir, config.role);
+        LastStart { name: config.name.clone(), state_dir, mounts }.save(&self.config_file);
         super::own_slot::complete(state.path(), config.kubernetes.is_some())?;
         let identity = Arc::new(identity);
         let paths = NodePaths {

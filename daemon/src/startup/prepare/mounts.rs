@@ -34,7 +34,8 @@ impl Mount {
 /// Returns the mount points, the oldest first.
 pub(crate) fn mount_points() -> Vec<PathBuf> {
     let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
-    String::from_utf8_lossy(&mounts).lines().filter_map(mount_point).collect()
+    let points = String::from_utf8_lossy(&mounts);
+    points.lines().filter_map(|line| line.split(' ').nth(1)).map(unescape).collect()
 }
 
 /// Returns the path without links. Neither it nor the target of a link has to exist.
@@ -42,40 +43,9 @@ pub(crate) fn real_path(path: &Path) -> PathBuf {
     follow_links(path, MAX_LINKS)
 }
 
-/// Returns a mount point of /etc/fstab that the state needs and that is not mounted. Without it, a member would look
-/// like a new machine.
-pub(super) fn missing(state_dir: &Path) -> Option<PathBuf> {
-    let read =
-        |path: &str| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let (fstab, mounts) = (read("/etc/fstab")?, read("/proc/self/mounts")?);
-    first_missing(state_dir, &fstab, &mounts, real_path)
-}
-
-fn first_missing(
-    state_dir: &Path,
-    fstab: &str,
-    mounts: &str,
-    resolve: impl Fn(&Path) -> PathBuf,
-) -> Option<PathBuf> {
-    // Raft and etcd may have disks of their own.
-    let needed = ["", "raft", "etcd"].map(|name| resolve(&state_dir.join(name)));
-    // A chroot does not list its root.
-    let present: Vec<_> =
-        mounts.lines().filter_map(mount_point).chain([PathBuf::from("/")]).collect();
-    // A mounted one is not resolved: its server may not answer.
-    let absent = fstab.lines().filter_map(mount_point).filter(|point| !present.contains(point));
-    absent
-        .map(|point| resolve(&point))
-        .find(|point| !present.contains(point) && needed.iter().any(|path| path.starts_with(point)))
-}
-
-/// Returns the mount point in a line of fstab(5), unless the boot does not mount it.
-fn mount_point(line: &str) -> Option<PathBuf> {
-    let mut fields = line.split_ascii_whitespace();
-    let (source, point) = (fields.next()?, fields.next()?);
-    let is_manual = fields.nth(1).unwrap_or_default().split(',').any(|option| option == "noauto");
-    let point = point.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\");
-    (!source.starts_with('#') && point.starts_with('/') && !is_manual).then(|| PathBuf::from(point))
+/// Reads a path of fstab(5), or of the kernel's tables of mounts.
+pub(super) fn unescape(field: &str) -> PathBuf {
+    field.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\").into()
 }
 
 fn follow_links(path: &Path, limit: u8) -> PathBuf {
@@ -99,24 +69,6 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-
-    #[test]
-    fn only_automatic_mounts_that_the_state_needs_are_missing() {
-        for (fstab, expected) in [
-            (r"/dev/b /srv/my\040disk/ ext4 nofail 0 2", Some("/srv/my disk")),
-            (r"/dev/b /srv/my\040disk/state ext4", Some("/srv/my disk/state")),
-            (r"/dev/b /srv/my\040disk/state/etcd ext4 rw", Some("/srv/my disk/state/etcd")),
-            (r"/dev/b /srv/my\040disk/state/backup ext4 rw", None),
-            (r"/dev/b /srv/my\040disk ext4 rw,noauto", None),
-            (r"#/dev/b /srv/my\040disk ext4 rw", None),
-            ("/dev/b /srv/my ext4 rw", None),
-            ("/dev/a /srv ext4 rw\n\n/dev/c / ext4 rw\n/dev/d none swap sw", None),
-        ] {
-            let state = Path::new("/srv/my disk/state");
-            let found = first_missing(state, fstab, "/dev/a /srv ext4 rw 0 0", Path::to_path_buf);
-            assert_eq!(found, expected.map(PathBuf::from), "{fstab}");
-        }
-    }
 
     #[test]
     fn a_link_is_followed_to_a_target_that_is_absent() {

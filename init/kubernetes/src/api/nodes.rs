@@ -25,6 +25,9 @@ pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// an annotation, so Muster would take the usual taint for that of a person, and never remove it.
 pub(crate) const STARTUP_TAINT: &str = "muster.internal/registering";
 
+/// Annotation with the id of the member that the Node belongs to. A name may have had other owners.
+pub const MEMBER: &str = "muster.internal/member";
+
 /// Annotation with the names of the labels that Muster has set.
 const OWN_LABELS: &str = "muster.internal/labels";
 
@@ -172,6 +175,10 @@ impl CordonOwner {
 /// The part of a Node that Muster decides.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredNode {
+    /// The id of its member.
+    pub member: String,
+    /// The Node was that of a removed member of the same name, and so was its cordon.
+    pub is_inherited: bool,
     pub labels: BTreeMap<String, String>,
     pub is_tainted: bool,
     pub is_cordoned: bool,
@@ -212,6 +219,13 @@ impl DesiredNode {
             patch["metadata"]["annotations"][OWN_CORDON] =
                 json!(self.is_cordoned.then_some("true"));
             patch["spec"]["unschedulable"] = self.is_cordoned.into();
+        }
+        if metadata.annotation(MEMBER) != self.member {
+            patch["metadata"]["annotations"][MEMBER] = json!(self.member);
+        }
+        if self.is_inherited && spec.unschedulable && !self.is_cordoned {
+            patch["spec"]["unschedulable"] = false.into();
+            patch["metadata"]["annotations"][CORDONED_BY] = Value::Null;
         }
         // Otherwise the next cordon by kubectl would be shown as that operator's.
         if !spec.unschedulable && metadata.annotations.contains_key(CORDONED_BY) {

@@ -41,6 +41,19 @@ impl FloatingAddress {
         }
     }
 
+    /// The same for the holder. Its other cards on the link answer for the address too.
+    pub fn check_uncontested(&self) -> Result<(), FloatingAddressError> {
+        let own = muster_machine::interfaces()?;
+        match self.check_unused() {
+            Err(FloatingAddressError::InUse { owner, .. })
+                if own.iter().any(|card| card.hardware_address == owner) =>
+            {
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
     /// Assigns the address for [`FLOATING_LIFETIME`] from now. The kernel then removes it, whatever this process does.
     pub fn assign(&self) -> io::Result<()> {
         // Alone in its subnet and deprecated, it is the source of no connection.
