@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_messages::node::FetchAuditRequest;
 use muster_services::node::node_client::NodeClient;
 use muster_transport::endpoint::{ClusterTrust, Endpoint};
-use muster_types::{ClusterId, LogIndex, UnixMillis};
+use muster_types::{ClusterId, LogIndex, Timeline, UnixMillis};
 use muster_units::logs::{LogConfig, LogWriter, ProcessLog};
 use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
@@ -89,6 +89,9 @@ struct AuditFile {
     cursor: PathBuf,
     /// The index that a restart would continue at.
     saved: LogIndex,
+    /// The timeline that `written` refers to, and the file that keeps it. `None` until one is known.
+    timeline: Option<Timeline>,
+    timeline_file: PathBuf,
 }
 
 impl AuditFile {
@@ -104,7 +107,11 @@ impl AuditFile {
         let cursor = PathBuf::from(format!("{}.cursor", path.display()));
         let saved = std::fs::read_to_string(&cursor).ok().and_then(|text| decode_cursor(&text));
         let written = last.map_or_default(|last| last.max(saved.unwrap_or_default()));
-        Ok(Self { file: ProcessLog::new(config).writer()?, written, cursor, saved: written })
+        let timeline_file = PathBuf::from(format!("{}.timeline", path.display()));
+        let timeline = std::fs::read_to_string(&timeline_file).ok();
+        let timeline = timeline.and_then(|text| text.parse().ok()).map(Timeline);
+        let file = ProcessLog::new(config).writer()?;
+        Ok(Self { file, written, cursor, saved: written, timeline, timeline_file })
     }
 
     /// Opens the file for the log of this cluster. That of another one, such as before a restore, has other indexes.
@@ -116,6 +123,7 @@ impl AuditFile {
             Ok(known) if known.starts_with(line.as_bytes()) => return Ok(file),
             Ok(_) => {
                 muster_files::replace(&file.cursor, b"0", 0o600)?;
+                file.set_timeline(Timeline::default())?;
                 file.write(&other_cluster(cluster, clock::now_millis()))?;
                 std::fs::File::open(path)?.sync_all()?;
             }
@@ -128,6 +136,9 @@ impl AuditFile {
 
     /// Appends the entries that the file does not have.
     fn append(&mut self, export: &AuditExport) -> io::Result<()> {
+        if !self.follow_timeline(export)? {
+            return Ok(());
+        }
         let (written, evicted) = (self.written, export.evicted_index);
         if written > LogIndex::default() && evicted > written {
             self.write(&missing(written, evicted, export.time))?;
@@ -141,6 +152,31 @@ impl AuditFile {
                 .map_err(io::Error::other)?;
             self.saved = self.written;
         }
+        Ok(())
+    }
+
+    /// Goes back to a recovery that has given the indexes of written entries to others. Returns true if the export
+    /// continues the file.
+    fn follow_timeline(&mut self, export: &AuditExport) -> io::Result<bool> {
+        let Some(timeline) = export.timeline.filter(|_| export.timeline != self.timeline) else {
+            return Ok(true);
+        };
+        if export.timeline < self.timeline {
+            return Ok(false);
+        }
+        let reused =
+            export.recovered_index.filter(|it| self.timeline.is_some() && *it <= self.written);
+        if let Some(index) = reused {
+            muster_files::replace(&self.cursor, b"0", 0o600)?;
+            self.write(&other_timeline(index, export.time))?;
+        }
+        self.set_timeline(timeline)?;
+        Ok(reused.is_none())
+    }
+
+    fn set_timeline(&mut self, timeline: Timeline) -> io::Result<()> {
+        muster_files::replace(&self.timeline_file, timeline.to_string().as_bytes(), 0o600)?;
+        self.timeline = Some(timeline);
         Ok(())
     }
 
@@ -179,6 +215,16 @@ fn other_cluster(cluster: ClusterId, time: UnixMillis) -> AuditEntry {
         subject: format!("cluster {cluster}"),
         outcome: "the lines above are from another cluster; the indexes begin again".to_owned(),
         ..missing(LogIndex::default(), LogIndex::default(), time)
+    }
+}
+
+/// An entry of the file only: the log continues with the recovery at `index`.
+fn other_timeline(index: LogIndex, time: UnixMillis) -> AuditEntry {
+    let before = LogIndex(index.0.saturating_sub(1));
+    AuditEntry {
+        subject: format!("log entries from {index}"),
+        outcome: "a recovery has undone those above; their indexes are used again".to_owned(),
+        ..missing(before, before, time)
     }
 }
 
@@ -338,6 +384,34 @@ mod tests {
         assert_eq!(subjects(&path), ["five"]);
     }
 
+    /// The bug: the file lacked the entries whose indexes the lost ones had.
+    #[test]
+    fn the_file_follows_a_recovery_and_ignores_the_lost_nodes() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.jsonl");
+        let [mut lost, mut survivor] = [(); 2].map(|()| TestReplica::founded(1));
+        let copy = |export: &dyn Fn(LogIndex) -> AuditExport| {
+            let mut file = AuditFile::open(&path).unwrap();
+            for _ in 0..2 {
+                file.append(&export(file.written)).unwrap();
+            }
+        };
+        act(&mut lost, "lost");
+        copy(&|after| lost.state.export_audit(after));
+        act(&mut survivor, "recovery");
+        let (timeline, recovered_index) = (Some(Timeline(7)), Some(survivor.state.index()));
+        copy(&|after| AuditExport {
+            timeline,
+            recovered_index,
+            ..survivor.state.export_audit(after)
+        });
+        act(&mut lost, "late");
+        copy(&|after| lost.state.export_audit(after));
+        let found = subjects(&path);
+        assert_eq!([&found[1], &found[3]], ["lost", "recovery"]);
+        assert_eq!(found.len(), 4, "{found:?}");
+    }
+
     #[test]
     fn a_node_that_was_away_for_too_long_says_that_entries_may_be_missing() {
         let directory = tempfile::tempdir().unwrap();
@@ -381,7 +455,9 @@ mod tests {
         let time = UnixMillis::default();
         let entry =
             AuditEntry { index: LogIndex(5), time, actor, action, subject, outcome, origin: None };
-        AuditExport { entries: vec![entry], index: LogIndex(90), evicted_index: LogIndex(40), time }
+        let (index, evicted_index) = (LogIndex(90), LogIndex(40));
+        let (timeline, recovered_index) = (None, None);
+        AuditExport { entries: vec![entry], index, evicted_index, time, timeline, recovered_index }
     }
 
     #[test]

@@ -303,7 +303,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let fallback = Some(ConfigFallback { version: 2, files: Vec::new(), left_ms: 0 });
         let tried =
-            FetchConfigReply { version: 3, files: Vec::new(), fallback, merges_lists: true };
+            FetchConfigReply { version: 3, fallback, merges_lists: true, ..Default::default() };
         let (controller, stop) = (controller(dir.path(), tried), CancellationToken::new());
         let status = controller.status.clone();
         let reconnect = async {

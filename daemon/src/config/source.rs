@@ -143,7 +143,13 @@ impl WorkerConfigSource {
             NodeClient::new(self.endpoint.channel(peer)).max_decoding_message_size(MAX_MESSAGE);
         let fetched = timeout(FETCH_TIMEOUT, client.fetch_config(FetchConfigRequest {})).await;
         let reply = fetched.map_err(|_| Status::deadline_exceeded("no answer in time"))??;
-        Ok(reply.into_inner())
+        let reply = reply.into_inner();
+        // A node that has missed a recovery may have another document under the same number.
+        let known = self.status.cluster_view().map_or(0, |view| view.timeline);
+        if reply.timeline.is_some_and(|timeline| timeline < known) {
+            return Err(Status::aborted("it has missed a recovery"));
+        }
+        Ok(reply)
     }
 }
 

@@ -1,8 +1,9 @@
-//! The condition `history`: restored disks that wait for a node or for a person.
+//! The condition `history`: restored disks that wait for a node or for a person, and nodes that have missed a restore or a recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_messages::operator::{Fork, HistoryStatus, UnsharedChanges};
+use muster_state::EtcdRestorePhase;
 use muster_types::UnixMillis;
 
 use super::finding::{Finding, RuleOutcome, found};
@@ -25,7 +26,61 @@ pub(super) fn findings(inputs: &HealthInputs) -> RuleOutcome {
     });
     findings.extend(absent.collect::<Vec<_>>());
     findings.extend(waiting(&nodes, inputs.leaderless.is_none()));
+    findings.extend(nodes.iter().filter_map(|(name, status)| stopped(name, status)));
+    findings.extend(behind_recovery(inputs));
+    findings.extend(behind_restore(inputs));
     found(findings)
+}
+
+/// Describes a node that knows what it has missed, and so serves nothing.
+fn stopped(name: &str, status: &HistoryStatus) -> Option<Finding> {
+    if status.missed_recovery && status.forks.is_empty() {
+        let text = format!(
+            "the cluster was recovered without {name}, which serves nothing; use the survivors as `--endpoint`; \
+             only if they are gone for good, `musterctl recover` continues from here"
+        );
+        return Some(Finding::on(name, text).with_next("recover"));
+    }
+    let text = format!(
+        "etcd was replaced without {name}, which has stopped its member; it continues once it reaches the \
+         other control-plane nodes"
+    );
+    status.missed_restore.then(|| Finding::on(name, text).with_next("status"))
+}
+
+/// Describes the nodes that answer, and have not seen the last recovery.
+fn behind_recovery<'a>(inputs: &'a HealthInputs) -> impl Iterator<Item = Finding> + 'a {
+    let timeline = inputs.state.timeline().0;
+    let behind = inputs.answering().filter(move |it| it.timeline.is_some_and(|own| own < timeline));
+    behind.map(|node| {
+        let name = &node.name;
+        let text = format!(
+            "{name} has not seen the recovery yet, and may follow the nodes that it has removed; power those off"
+        );
+        Finding::on(name, text).with_next("status")
+    })
+}
+
+/// Describes the silent nodes that have not reported their new member of etcd since a restore.
+fn behind_restore(inputs: &HealthInputs) -> Vec<Finding> {
+    use EtcdRestorePhase::{Joining, Starting};
+    let state = inputs.state;
+    if !matches!(state.etcd_restore(), Some((_, Starting | Joining))) {
+        return Vec::new();
+    }
+    let silent = state.etcd().nodes().filter(|(node, _)| inputs.silent.contains(*node));
+    let behind = silent.filter_map(|(node, plan)| {
+        let member = state.member(node)?;
+        (member.etcd.as_ref()?.generation < plan.generation).then_some(member.name.as_str())
+    });
+    let finding = |name: &str| {
+        let text = format!(
+            "{name} has missed the restore of etcd, and may still serve the former data; connect it again, or \
+             power it off"
+        );
+        Finding::on(name, text).with_next("status")
+    };
+    behind.map(finding).collect()
 }
 
 fn join<'a>(names: impl IntoIterator<Item = &'a str>) -> String {

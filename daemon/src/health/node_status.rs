@@ -117,11 +117,11 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
     let other_address = kubernetes.paths.as_ref().and_then(|paths| paths.other_address);
     let parts = kubernetes.config_parts(config.version);
     let outdated = outdated_units(&config, &kubernetes);
-    let unit_versions = unit_versions(&kubernetes);
     let commit = group.as_ref().and_then(RaftGroup::disk_latency);
     wire::NodeStatusReply {
         disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         applied_index: group.map_or(0, |group| group.state().index().0),
+        unit_versions: unit_versions(&kubernetes),
         resources: None,
         architecture: std::env::consts::ARCH.to_owned(),
         boot: None,
@@ -135,10 +135,10 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         stop_reason: String::new(),
         version: VERSION.to_owned(),
         build: crate::process::version::build().to_owned(),
-        unit_versions,
         pod_network_address: other_address.as_ref().map_or_default(ToString::to_string),
         controllers: controllers.messages(),
         history: own.history.lock().status.clone(),
+        timeline: timeline(own),
         failing_watches: muster_kubernetes::api::watch::failures(),
         units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
         clock_ms: clock::now_millis().as_millis(),
@@ -161,6 +161,14 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         log_destinations: telemetry.log_destination_messages(),
         metrics_listener: telemetry.metrics_listener,
     }
+}
+
+/// Returns the timeline of the control plane that this node follows.
+fn timeline(own: &LocalNode) -> Option<u64> {
+    let of_replica = own.status.group().map(|group| group.state());
+    let of_replica = of_replica.filter(|state| state.birth().is_some());
+    let of_view = || own.status.cluster_view().map(|view| view.timeline);
+    of_replica.map(|state| state.timeline().0).or_else(of_view)
 }
 
 fn unit_versions<T: FromIterator<(String, String)>>(kubernetes: &KubernetesStatus) -> T {

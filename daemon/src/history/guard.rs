@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use futures::future::join_all;
+use muster_gossip::{LivenessState, LivenessView};
 use muster_messages::operator as wire;
 use muster_state::command::{RecordEvent, RecoverCluster};
 use muster_state::feature_level::ONE_HISTORY;
@@ -14,16 +16,19 @@ use muster_types::backoff::Backoff;
 use muster_types::{NodeId, Timeline};
 use muster_units::units::UnitPhase;
 use muster_units::units::etcd::{NAME, has_lost_entries};
+use rand::seq::IteratorRandom as _;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::marker::WentBack;
-use super::step::{Changes, Facts, Peer, Position, Step, is_replaced_by, next_step};
+use super::step::{Changes, Facts, Missed, Peer, Position, Step, is_replaced_by, next_step};
 use super::survey::{self, Survey};
-use super::{set_aside, stamp};
+use super::{set_aside, stamp, witness};
 use crate::controller::RoundReport;
 use crate::machine::state_dir::StateDir;
+use crate::process::clock;
 use crate::process::tick::next_tick;
 use crate::raft::{RaftGroup, RaftPart};
 use crate::status::LocalNode;
@@ -37,6 +42,12 @@ const PATIENCE: u32 = 3;
 /// Interval at which the leader dials a node that does not follow it.
 const DIAL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Workers that it asks at that interval whether they have seen a recovery.
+const MAX_ASKED_WORKERS: usize = 4;
+
+/// Time for the reply to an operator's order, before the restart.
+const REPLY_DELAY: Duration = Duration::from_millis(500);
+
 /// Pause between comparisons that change nothing. Each reads etcd's log on every node.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
@@ -47,6 +58,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct HistoryGuard {
     pub(crate) own: Arc<LocalNode>,
     pub(crate) group: RaftGroup,
+    pub(crate) liveness: watch::Receiver<LivenessView>,
     pub(crate) marker: Option<WentBack>,
     /// The roles of the membership file at this start.
     pub(crate) stored_roles: RolesVersion,
@@ -79,7 +91,9 @@ impl HistoryGuard {
         let state_dir = self.own.paths.state_dir.clone();
         let stamps =
             stamp::run(self.group.clone(), state_dir, RoundReport::begin("stamp", &statuses));
+        let given_up = self.own.history.lock().given_up.clone();
         tokio::select! {
+            () = given_up.cancelled() => sleep(REPLY_DELAY).await,
             () = Box::pin(self.compare_when_needed(RoundReport::begin("history", &statuses))) => {}
             () = Box::pin(stamps) => {}
         }
@@ -129,7 +143,7 @@ impl HistoryGuard {
             troubled = if is_amiss { troubled + 1 } else { 0 };
             if self.group.is_leader() && dialled.elapsed() > DIAL_INTERVAL {
                 dialled = Instant::now();
-                if self.has_reachable_outsider().await {
+                if self.has_reachable_outsider().await || self.hears_of_recovery().await {
                     return;
                 }
             }
@@ -148,6 +162,29 @@ impl HistoryGuard {
             }
         }
         false
+    }
+
+    /// Returns true if a worker has seen a recovery that this leader has missed. Such a worker no longer answers its
+    /// gossip, and the survivors do not follow it. So a sound cluster asks no worker.
+    async fn hears_of_recovery(&self) -> bool {
+        let (trust, seen) =
+            (Arc::clone(&self.own.trust.borrow()), Arc::clone(&self.liveness.borrow()));
+        let answering = self.group.recent_evidence().answering();
+        let has_outsider = trust.control_plane().any(|(node, _)| !answering.contains(node));
+        let is_alive =
+            |node: &NodeId| seen.get(node).is_some_and(|it| it.state == LivenessState::Alive);
+        let suspects = witness::workers(&trust).filter(|node| has_outsider || !is_alive(node));
+        let sample = suspects.sample(&mut rand::rng(), MAX_ASKED_WORKERS);
+        let mut asked = Vec::new();
+        for worker in sample {
+            asked.push(survey::ask_witness(&self.own, worker));
+        }
+        let memories = join_all(asked).await;
+        let mut notes = self.own.history.lock();
+        for memory in memories.iter().flatten() {
+            notes.note_epoch(&memory.epoch);
+        }
+        notes.latest.supersedes(self.group.state().timeline())
     }
 
     /// Returns etcd's count of restarts, if it has just ended because it lacks entries that it had stored.
@@ -192,8 +229,12 @@ impl HistoryGuard {
                 || (lost_entries.is_some() && lost_entries != findings.handled_exit),
             lost,
             heard,
+            missed: self.missed(&state, &survey),
+            now: clock::now_millis(),
         };
         let (step, silent) = (next_step(&facts), facts.silent());
+        let missed_recovery = facts.is_left_behind();
+        let missed_restore = facts.missed == Some(Missed::Restore);
         let is_lost = lost.is_some_and(|lost| lost >= state.timeline());
         let has_gone_back = |peer: &Peer| peer.position.went_back.is_some();
         let is_stuck = !survey.own.has_leader && survey.peers.values().any(has_gone_back);
@@ -209,10 +250,32 @@ impl HistoryGuard {
             went_back: self.marker.is_some(),
             awaited,
             forks: findings.forks.values().cloned().collect(),
+            missed_restore,
+            missed_recovery,
         };
-        let has_question = status.went_back || is_lost || is_stuck || !status.forks.is_empty();
-        self.own.history.lock().status = has_question.then_some(status);
+        self.publish(status, is_lost || is_stuck);
         done.and(self.record_newer_data(&survey).await)
+    }
+
+    /// Shows the result of a comparison, unless it is empty and the node `waits` for nothing.
+    fn publish(&self, status: wire::HistoryStatus, waits: bool) {
+        let mut notes = self.own.history.lock();
+        let missed = |it: &wire::HistoryStatus| it.missed_restore || it.missed_recovery;
+        if missed(&status) && !notes.status.as_ref().is_some_and(missed) {
+            warn!("the cluster was restored or recovered without this node, which stops serving");
+        }
+        notes.status = (waits || status != wire::HistoryStatus::default()).then_some(status);
+    }
+
+    /// Returns what the cluster has done without this node. `whole` is the state with its whole log.
+    fn missed(&self, whole: &ClusterState, survey: &Survey) -> Option<Missed> {
+        let latest = self.own.history.lock().latest.clone();
+        if latest.supersedes(whole.timeline()) {
+            return Some(Missed::Recovery(latest));
+        }
+        let is_replaced =
+            survey.is_member_replaced || latest.has_restore_after(&self.group.state());
+        (is_replaced && !self.group.has_live_leader()).then_some(Missed::Restore)
     }
 
     /// Keeps this node apart from those with another history.
@@ -254,13 +317,16 @@ impl HistoryGuard {
         self.group.change_standing(|now| now.apart = compared.map(|(node, _)| *node).collect());
     }
 
-    /// Returns the timeline of a lost history, and the highest one that any node has named.
+    /// Notes the epochs in the answers. Returns the timeline of a lost history, and the highest one that any node has named.
     fn note_timelines(&self, survey: &Survey) -> (Option<Timeline>, Timeline) {
         let of_peers = survey.peers.values().map(|peer| &peer.memory);
         let memories = of_peers.chain(survey.workers.values().flatten());
-        let named = memories.map(|memory| memory.roles.timeline).max().unwrap_or_default();
         let mut notes = self.own.history.lock();
-        notes.heard = notes.heard.max(named).max(self.stored_roles.timeline);
+        for memory in memories {
+            notes.note_epoch(&memory.epoch);
+            notes.heard = notes.heard.max(memory.roles.timeline);
+        }
+        notes.heard = notes.heard.max(notes.latest.timeline).max(self.stored_roles.timeline);
         (notes.lost, notes.heard)
     }
 
@@ -291,7 +357,7 @@ impl HistoryGuard {
             Step::TakePart => self.take_part(),
             Step::Wait => {}
             Step::Pause => self.stand(RaftPart::None, true),
-            Step::Lead => self.stand(RaftPart::Full, true),
+            Step::Lead | Step::CatchUp => self.stand(RaftPart::Full, true),
             Step::Lose(timeline) => self.own.history.lock().lost = Some(timeline),
             Step::GoBack => {
                 warn!("this node's disk has gone back; it does not vote until that is repaired");

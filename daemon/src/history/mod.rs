@@ -8,5 +8,5 @@ pub(crate) mod report;
 mod set_aside;
 mod stamp;
 mod step;
-mod survey;
+pub(crate) mod survey;
 pub(crate) mod witness;

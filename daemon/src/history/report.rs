@@ -19,12 +19,14 @@ use tokio::time::timeout;
 use tonic::Status;
 use tracing::warn;
 
+use super::marker::WentBack;
 use super::step::{Changes, Position};
 use super::witness::{Memory, is_control_plane, own_chain};
 use crate::machine::state_dir::StateDir;
 use crate::raft::RaftGroup;
 use crate::raft::codec::{decode, encode};
 use crate::status::LocalNode;
+use crate::status::history::Epoch;
 
 /// Time limit for this node's Raft to start, when another node asks.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
@@ -49,13 +51,25 @@ pub(super) struct Report {
     /// Index and time of its last actions, the newest first.
     actions: Vec<(LogIndex, UnixMillis)>,
     /// Logs of etcd can be compared only within one timeline and one restore.
-    etcd_origin: (Timeline, i64),
+    pub(super) etcd_origin: (Timeline, i64),
     etcd_tail: Option<LogTail>,
     /// The leader whose entries it has just rejected.
     pub(super) rejected: Option<NodeId>,
     /// It has not compared its history since its start.
     pub(super) is_starting: bool,
     pub(super) lost: Option<Timeline>,
+    /// The latest epoch that it has heard of.
+    pub(super) latest: Epoch,
+    /// An operator has chosen another history than the receiver's. Then only `chain` and `memory` are set as well.
+    pub(super) orders_giving_up: bool,
+}
+
+impl Report {
+    /// Returns a report that only proves the sender's role and timeline.
+    pub(super) fn bare(own: &LocalNode) -> Self {
+        let memory = own.status.group().map_or_default(|group| Memory::of(&group.state()));
+        Self { chain: own_chain(&own.trust.borrow()), memory, ..Self::default() }
+    }
 }
 
 /// What a node finds in another one's report.
@@ -78,6 +92,8 @@ pub(super) enum Answer {
     Worker {
         witnessed: Vec<u8>,
     },
+    /// The node gives up its data, as it was ordered.
+    GivesUp,
 }
 
 /// This node's history at one moment.
@@ -137,6 +153,8 @@ impl OwnHistory {
             rejected: group.rejected_leader(),
             is_starting: standing.surveys == 0,
             lost: notes.lost.filter(|lost| *lost >= state.timeline()),
+            latest: notes.latest.clone(),
+            orders_giving_up: false,
         };
         Ok(Self { report, whole, etcd })
     }
@@ -199,6 +217,9 @@ async fn read_etcd(
     let Some(generation) = generation else { return Ok(None) };
     let dir = EtcdDir::new(StateDir::etcd_in(&own.paths.state_dir));
     let read = move || -> anyhow::Result<Option<EtcdLog>> {
+        if dir.wrong_data_marker(generation).exists() {
+            return Ok(None);
+        }
         let GenerationState::Intact(record) = dir.generation_state(generation)? else {
             return Ok(None);
         };
@@ -225,7 +246,17 @@ fn is_left_behind(state: &ClusterState, node: &NodeId, report: &Report) -> bool 
     state.is_removed(node) || (is_forgotten && state.was_recovered_by_operator())
 }
 
-/// Answers the encoded report of another node. Changes nothing; this node's own comparison follows if there is a reason.
+/// Has this node restart, and set its data aside.
+pub(super) async fn give_up(own: &LocalNode) -> Result<(), Status> {
+    let state_dir = own.paths.state_dir.clone();
+    let ordered = spawn_blocking(move || WentBack::order_giving_up(&state_dir)).await;
+    ordered.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&*error))?;
+    warn!("an operator has chosen the data of another node; giving up this node's history");
+    own.history.lock().given_up.cancel();
+    Ok(())
+}
+
+/// Answers the encoded report of another node. This node's own comparison follows if there is a reason.
 pub(crate) async fn answer(
     own: &LocalNode,
     caller: &RpcCaller,
@@ -251,6 +282,9 @@ pub(crate) async fn answer(
     if is_left_behind(&group.state(), &caller.node_id, &other) {
         return Err(Status::permission_denied(""));
     }
+    if is_trusted && other.orders_giving_up {
+        return give_up(own).await.map(|()| encode(&Answer::GivesUp));
+    }
     let history = OwnHistory::read(own, &group).await?;
     let verdict = history.judge(&group, &caller.node_id, &other).await?;
     let is_known = group.standing().borrow().apart.contains(&caller.node_id);
@@ -259,7 +293,11 @@ pub(crate) async fn answer(
         group.change_standing(|now| now.introduced.extend([(caller.node_id, caller.remote)]));
     }
     let mut notes = own.history.lock();
-    let has_news = verdict.conflicts != is_known || lost > notes.lost || other.is_starting;
+    let is_later = is_trusted
+        && notes.note_epoch(&other.latest)
+        && other.latest.supersedes(history.whole.timeline());
+    let has_news =
+        verdict.conflicts != is_known || lost > notes.lost || other.is_starting || is_later;
     let remembers_more = other.memory.stored.get(&group.me()) > Some(&group.log_end().index);
     let needs_repair = remembers_more || other.position.went_back.is_some();
     if is_trusted && (has_news || (notes.went_back.is_none() && needs_repair)) {

@@ -9,10 +9,11 @@ use muster_state::command::RecoverCluster;
 use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{AuditActor, ClusterState, LogEnd, RolesVersion};
 use muster_types::etcd::EtcdGeneration;
-use muster_types::{LogIndex, NodeId, NodeName, Timeline};
+use muster_types::{LogIndex, NodeId, NodeName, Timeline, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::witness::Memory;
+use crate::status::history::Epoch;
 
 /// Where a control-plane node stands.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,8 +63,19 @@ pub(super) struct Fork {
 pub(super) struct Peer {
     pub(super) name: Option<NodeName>,
     pub(super) position: Position,
+    /// The timeline of its whole log.
+    pub(super) timeline: Timeline,
     pub(super) memory: Memory,
     pub(super) fork: Option<Fork>,
+}
+
+/// A step that the cluster has made without this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Missed {
+    /// It has replaced etcd, and this node has no leader to tell it so.
+    Restore,
+    /// An operator has recovered it, and so has begun this epoch.
+    Recovery(Epoch),
 }
 
 /// Everything that the decision reads.
@@ -95,6 +107,8 @@ pub(super) struct Facts<'a> {
     pub(super) lost: Option<Timeline>,
     /// The highest timeline that any node has named.
     pub(super) heard: Timeline,
+    pub(super) missed: Option<Missed>,
+    pub(super) now: UnixMillis,
 }
 
 /// What this node does next.
@@ -104,6 +118,8 @@ pub(super) enum Step {
     TakePart,
     /// It takes no part, so that its data stay as they are.
     Pause,
+    /// It takes part in Raft, to get what it has missed. Its etcd has old data, and stays off.
+    CatchUp,
     /// It records that its disk has gone back, and takes no part.
     GoBack,
     /// It sets its data aside. This node has all that they would lose.
@@ -142,6 +158,8 @@ pub(super) fn next_step(facts: &Facts) -> Step {
         return Step::Recover(recover);
     }
     match facts.own.went_back {
+        None if facts.is_left_behind() => Step::Pause,
+        None if facts.missed.is_some() => Step::CatchUp,
         None => Step::TakePart,
         Some(_) if !facts.own.is_held => Step::Wait,
         Some(since) if facts.is_out => facts.rejoin_raft(since),
@@ -160,6 +178,9 @@ impl Facts<'_> {
             .filter(|(node, stored)| Some(**stored) > newest && !self.state.is_removed(node));
         let mut nodes = self.state.control_plane_ids();
         nodes.extend(later.map(|(node, _)| *node));
+        if let Some(Missed::Recovery(epoch)) = &self.missed {
+            nodes.extend(&epoch.control_plane);
+        }
         // It was demoted after all images, and does not remember which worker has taken its place.
         if nodes.iter().any(|node| self.workers.get(node) == Some(&None)) {
             nodes.extend(self.state.members().map(|member| member.id));
@@ -181,6 +202,12 @@ impl Facts<'_> {
         self.peers.iter().filter(|(_, peer)| peer.fork.is_none())
     }
 
+    /// Returns true if this node has missed a recovery, and no node that answers can send it the log of that one.
+    pub(super) fn is_left_behind(&self) -> bool {
+        let Some(Missed::Recovery(epoch)) = &self.missed else { return false };
+        !self.same_history().any(|(_, peer)| peer.timeline >= epoch.timeline)
+    }
+
     /// Returns true if every node that may have newer data has answered, and all have one history.
     fn is_complete(&self) -> bool {
         self.state.feature_level() >= ONE_HISTORY
@@ -197,8 +224,17 @@ impl Facts<'_> {
     fn settle_forks(&self) -> Option<Step> {
         let forks = || self.peers.iter().filter_map(|(id, peer)| Some((id, peer, peer.fork?)));
         let order = |position: &Position| (position.log, position.etcd.map(|(_, end)| end));
+        let own_epoch = Epoch::of(self.state);
         let better = forks().find(|(_, peer, fork)| {
+            let Memory { epoch, stored, .. } = &peer.memory;
+            if epoch.supersedes(self.state.timeline()) {
+                // With that recovery an operator has given up all that the lost nodes commit.
+                let leader = &self.own.log.leader;
+                let is_lost = !epoch.control_plane.contains(leader) && !stored.contains_key(leader);
+                return fork.own.is_empty() || is_lost;
+            }
             fork.own.is_empty()
+                && !own_epoch.supersedes(peer.timeline)
                 && (!fork.other.is_empty() || order(&peer.position) > order(&self.own))
         });
         if let Some((node, ..)) = better.filter(|_| self.state.feature_level() >= ONE_HISTORY) {
@@ -226,7 +262,8 @@ impl Facts<'_> {
         let of_workers = of_workers.filter(|_| !self.own.has_leader && !self.own.has_fork);
         of_peers.chain(of_workers).any(|memory| self.forgotten(memory).is_some())
             || self.etcd_lost_entries
-            || (self.lost().is_some() && self.is_complete())
+            // If the survivors of a recovery answer without it, their disks have gone back.
+            || ((self.lost().is_some() || self.is_left_behind()) && self.is_complete())
     }
 
     /// Returns true if a recovery since this node went back continues etcd from its data.
@@ -272,7 +309,9 @@ impl Facts<'_> {
                 && !self.has_taken_over()
         };
         is_due.then(|| RecoverCluster {
-            timeline: self.state.next_timeline(self.heard.max(self.lost.unwrap_or_default())),
+            timeline: self
+                .state
+                .next_timeline(self.heard.max(self.lost.unwrap_or_default()), self.now),
             survivors: self.state.control_plane_ids(),
             lost: BTreeSet::new(),
             etcd_source,
@@ -301,7 +340,9 @@ impl Facts<'_> {
     }
 
     fn rejoin_raft(&self, since: Timeline) -> Step {
-        let leader = self.same_history().find(|(_, peer)| peer.position.is_leader);
+        // The nodes that a recovery has removed may have a leader too.
+        let leaders = self.same_history().filter(|(_, peer)| peer.position.is_leader);
+        let leader = leaders.max_by_key(|(_, peer)| peer.timeline);
         let Some((leader, Peer { position, .. })) = leader else {
             return if self.has_taken_over() {
                 Step::Lead

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::{join_all, select_ok};
 use muster_messages::hello::RenewRequest;
 use muster_messages::node::SignedProgress;
+use muster_state::etcd::EtcdMemberPhase;
 use muster_transport::hello::HelloSession;
 use muster_types::error::chain;
 use muster_types::{NodeId, UnixMillis};
@@ -16,9 +17,11 @@ use tokio::time::timeout;
 use tonic::Status;
 use tracing::debug;
 
-use super::report::{Answer, OwnHistory, Report};
+use super::report::{self, Answer, OwnHistory, Report};
 use super::step::{Fork, Peer, Position};
 use super::witness::{self, Memory, is_control_plane};
+use crate::pki::etcd_clients::{self, EtcdClients};
+use crate::process::clock;
 use crate::raft::codec::{decode, encode};
 use crate::raft::{RaftGroup, Standing};
 use crate::status::LocalNode;
@@ -47,6 +50,8 @@ pub(super) struct Survey {
     pub(super) workers: BTreeMap<NodeId, Option<Memory>>,
     /// The control-plane nodes that answer, and are too old to compare.
     pub(super) old: BTreeSet<NodeId>,
+    /// This node has no leader, and another node's etcd serves without this node's member.
+    pub(super) is_member_replaced: bool,
 }
 
 enum Reply {
@@ -89,9 +94,12 @@ pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, St
         Some((*node, reply.inspect_err(failed).ok()?))
     });
     let asked: Vec<_> = asked.collect();
-    let mut survey = Survey { own: history.report.position, ..Survey::default() };
+    let position = history.report.position;
+    let replaced = async { !position.has_leader && Box::pin(is_member_replaced(group)).await };
+    let (replies, is_member_replaced) = tokio::join!(join_all(asked), replaced);
+    let mut survey = Survey { own: position, is_member_replaced, ..Survey::default() };
     survey.changed_at.insert(group.me(), history.report.changed_at);
-    for (node, reply) in join_all(asked).await.into_iter().flatten() {
+    for (node, reply) in replies.into_iter().flatten() {
         match reply {
             Reply::Peer(peer, changed_at) => {
                 survey.peers.insert(node, *peer);
@@ -106,7 +114,78 @@ pub(super) async fn run(own: &LocalNode, group: &RaftGroup) -> Result<Survey, St
             .retain(|node, _| survey.peers.contains_key(node) || !introduced.contains_key(node));
         now.was_answered = !survey.peers.is_empty() || !survey.old.is_empty();
     });
+    own.history.lock().compared = survey.peers.keys().copied().collect();
     Ok(survey)
+}
+
+/// Asks the other members of etcd, which may answer while Muster's port is blocked. A restore replaces all members.
+async fn is_member_replaced(group: &RaftGroup) -> bool {
+    let (state, mut clients) = (group.state(), EtcdClients::default());
+    let phase = state.etcd().node(&group.me()).map(|plan| plan.phase);
+    let Some(EtcdMemberPhase::Voter { member_id }) = phase else { return false };
+    let mut asked = Vec::new();
+    for (node, _) in etcd_clients::members(&state).filter(|(node, _)| *node != group.me()) {
+        let Ok(member) = clients.member(&state, &node, clock::now()) else { continue };
+        asked.push(timeout(DIAL_TIMEOUT, async move {
+            // A read that needs a quorum would wait for the whole time limit if there is none.
+            member.status().await.ok()?.leader?;
+            member.current_members().await.ok()
+        }));
+    }
+    let mut lists = join_all(asked).await.into_iter().flatten().flatten();
+    lists.any(|listed| listed.iter().all(|member| member.id != member_id))
+}
+
+/// Asks a worker for its record alone. Unlike a comparison, that reads no log.
+pub(super) async fn ask_witness(own: &LocalNode, worker: NodeId) -> Option<Memory> {
+    let answer =
+        timeout(DIAL_TIMEOUT + WORKER_TIMEOUT, call(own, worker, &Report::bare(own))).await;
+    let Ok(Ok(Some(Answer::Worker { witnessed }))) = answer else { return None };
+    witnessed_memory(own, &witnessed).ok()?
+}
+
+/// Has a control-plane node set its data aside, for an operator who has chosen another history. That may have other CAs.
+pub(crate) async fn order_giving_up(
+    own: &LocalNode,
+    group: &RaftGroup,
+    node: NodeId,
+) -> Result<(), Status> {
+    if node == group.me() {
+        return report::give_up(own).await;
+    }
+    let mut order = Report::bare(own);
+    order.orders_giving_up = true;
+    match timeout(ANSWER_TIMEOUT, call(own, node, &order)).await {
+        Ok(Ok(Some(Answer::GivesUp))) => Ok(()),
+        Ok(Ok(_)) => Err(Status::failed_precondition("it does not take the order from this node")),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded("it does not answer in time")),
+    }
+}
+
+/// Sends a report to a member at its known addresses.
+async fn call(own: &LocalNode, node: NodeId, report: &Report) -> Result<Option<Answer>, Status> {
+    let addresses =
+        own.trust.borrow().directory.get(&node).map_or_default(|it| it.addresses.clone());
+    let session = dial(own, node, &addresses).await;
+    exchange(&session.ok_or_else(|| Status::unavailable("it does not answer"))?, report).await
+}
+
+/// Returns `None` for a node that is too old to compare.
+async fn exchange(session: &HelloSession, report: &Report) -> Result<Option<Answer>, Status> {
+    let request = RenewRequest { clock_only: true, history: encode(report), ..Default::default() };
+    let reply = session.client().renew(request).await?.into_inner().history;
+    if reply.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(decode(&reply, "answer about a history")?))
+}
+
+/// Returns the record of a worker, if a control-plane node has signed it.
+fn witnessed_memory(own: &LocalNode, witnessed: &[u8]) -> Result<Option<Memory>, Status> {
+    let signed = SignedProgress::decode(witnessed)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(Memory::verify(&signed, &own.trust.borrow()))
 }
 
 /// Returns a session with a node at any of its addresses; `None` if it does not answer.
@@ -136,26 +215,21 @@ async fn ask(
     history: &OwnHistory,
     session: &HelloSession,
 ) -> Result<Reply, Status> {
-    let request =
-        RenewRequest { clock_only: true, history: encode(&history.report), ..Default::default() };
-    let reply = session.client().renew(request).await?.into_inner().history;
-    if reply.is_empty() {
-        return Ok(Reply::Old);
-    }
-    let (report, of_peer) = match decode(&reply, "answer about a history")? {
-        Answer::ControlPlane { report, verdict } => (report, verdict),
-        Answer::Worker { witnessed } => {
-            let signed = SignedProgress::decode(witnessed.as_slice())
-                .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            return Ok(Reply::Worker(Memory::verify(&signed, &own.trust.borrow())));
+    let (report, of_peer) = match exchange(session, &history.report).await? {
+        None => return Ok(Reply::Old),
+        Some(Answer::ControlPlane { report, verdict }) => (report, verdict),
+        Some(Answer::Worker { witnessed }) => {
+            return witnessed_memory(own, &witnessed).map(Reply::Worker);
         }
+        Some(Answer::GivesUp) => return Err(Status::invalid_argument("it has got no order")),
     };
     if !is_control_plane(&own.trust.borrow(), &session.peer(), &report.chain) {
         return Err(Status::permission_denied("it is no control-plane node"));
     }
     let of_own = history.judge(group, &session.node_id(), &report).await?;
-    let Report { name, position, memory, changed_at, .. } = *report;
+    own.history.lock().note_epoch(&report.latest);
+    let Report { name, position, memory, changed_at, etcd_origin: (timeline, _), .. } = *report;
     let fork = (of_own.conflicts || of_peer.conflicts)
         .then_some(Fork { own: of_peer.lacks, other: of_own.lacks });
-    Ok(Reply::Peer(Box::new(Peer { name, position, memory, fork }), changed_at))
+    Ok(Reply::Peer(Box::new(Peer { name, position, timeline, memory, fork }), changed_at))
 }

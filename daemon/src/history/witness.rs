@@ -1,5 +1,6 @@
 //! Workers as witnesses. They remember how far the cluster has got, so they expose a control plane whose disks have all
-//! gone back. They keep that in memory only: a worker that restarts has no watch that could be stale.
+//! gone back. They also carry the news of a restore or a recovery to the nodes that have missed it. They keep all that in
+//! memory only: a worker that restarts has no watch that could be stale.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{ClusterState, Era, RolesVersion};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::{LogIndex, NodeId, PublicKey, Role};
-use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -20,10 +20,12 @@ use tonic::Status;
 use tracing::{debug, warn};
 
 use crate::membership::check::has_certificate;
+use crate::pki::trust_store::TrustStore;
 use crate::raft::RaftGroup;
 use crate::raft::codec::{decode, encode};
 use crate::raft::grpc_status::unavailable;
 use crate::status::LocalNode;
+use crate::status::history::Epoch;
 
 /// Workers that ask at the pace of the leader's records. More would add load, and no knowledge.
 const CLOSE_WITNESSES: usize = 2;
@@ -47,12 +49,13 @@ pub(super) struct Memory {
     pub(super) index: LogIndex,
     pub(super) era: Option<Era>,
     pub(super) stored: BTreeMap<NodeId, LogIndex>,
+    pub(super) epoch: Epoch,
 }
 
 impl Memory {
     pub(super) fn of(state: &ClusterState) -> Self {
         let (roles, stored) = (state.roles_version(), state.stored_indices().clone());
-        Self { roles, index: state.index(), era: state.era(), stored }
+        Self { roles, index: state.index(), era: state.era(), stored, epoch: Epoch::of(state) }
     }
 
     /// Returns the record, if a control-plane node has signed it.
@@ -87,15 +90,24 @@ pub(super) fn workers(trust: &ClusterTrust) -> impl Iterator<Item = NodeId> {
     trust.directory.iter().filter(|(_, peer)| peer.role == Role::Worker).map(|(node, _)| *node)
 }
 
-/// On a worker: keeps its record current until `stop`.
-pub(crate) async fn run(me: NodeId, own: Arc<LocalNode>, stop: CancellationToken) {
+/// On a worker: keeps its record current until `stop`. It asks the control-plane nodes in turn, so it meets the
+/// survivors of a recovery while it follows the lost nodes.
+pub(crate) async fn run(
+    me: NodeId,
+    own: Arc<LocalNode>,
+    trust_store: TrustStore,
+    stop: CancellationToken,
+) {
     let witness = async {
+        let mut turn = usize::from(me.as_bytes()[0]);
         loop {
+            turn = turn.wrapping_add(1);
             let trust = Arc::clone(&own.trust.borrow());
-            let peer = trust.control_plane().map(|(node, _)| *node).choose(&mut rand::rng());
+            let count = trust.control_plane().count().max(1);
+            let peer = trust.control_plane().map(|(node, _)| *node).nth(turn % count);
             // An older control plane would take the call for an attack.
             if let Some(peer) = peer.filter(|_| own.status.is_worker_at(ONE_HISTORY)) {
-                exchange(&own, peer).await;
+                exchange(&own, &trust_store, peer).await;
             }
             let members = u32::try_from(trust.directory.len()).unwrap_or(u32::MAX);
             let is_close = workers(&trust).take(CLOSE_WITNESSES).any(|node| node == me);
@@ -107,12 +119,18 @@ pub(crate) async fn run(me: NodeId, own: Arc<LocalNode>, stop: CancellationToken
     stop.run_until_cancelled(Box::pin(witness)).await;
 }
 
-async fn exchange(own: &LocalNode, peer: NodeId) {
+async fn exchange(own: &LocalNode, trust_store: &TrustStore, peer: NodeId) {
     let known = own.history.lock().witnessed.clone();
     let mut client = NodeClient::new(own.endpoint.channel(peer));
     match timeout(CALL_TIMEOUT, client.witness(known)).await {
         Ok(Ok(reply)) if reply.get_ref().record.is_empty() => {}
-        Ok(Ok(reply)) => own.history.lock().witnessed = reply.into_inner(),
+        Ok(Ok(reply)) => {
+            let memory = Memory::verify(reply.get_ref(), &own.trust.borrow());
+            own.history.lock().witnessed = reply.into_inner();
+            if let Some(Memory { epoch, .. }) = memory.filter(|it| it.epoch.is_chosen) {
+                trust_store.raise_timeline(epoch.timeline).await;
+            }
+        }
         Ok(Err(status)) => debug!(peer = %peer.short(), %status, "no record of progress"),
         Err(_) => debug!(peer = %peer.short(), "no record of progress in time"),
     }
@@ -132,8 +150,14 @@ pub(crate) async fn answer(
     let is_doubtful = claimed_position > position(&state) || claimed.is_lost_in(&state);
     let trust = Arc::clone(&own.trust.borrow());
     if is_doubtful && Memory::verify(shown, &trust).is_some() {
+        if own.history.lock().note_epoch(&claimed.epoch) {
+            group.request_survey();
+        }
         // This node may only lag.
         state = group.catch_up().await.map_err(|error| unavailable(&error))?;
+        if claimed.epoch.supersedes(state.timeline()) {
+            return Ok(SignedProgress::default());
+        }
         if claimed_position > position(&state) || claimed.is_lost_in(&state) {
             let timeline = Some(claimed.roles.timeline);
             if std::mem::replace(&mut own.history.lock().lost, timeline) != timeline {

@@ -14,6 +14,9 @@ use tracing::warn;
 
 pub(crate) const FILE: &str = "machine.json";
 
+/// Former addresses that are kept. The only control-plane node dials each of them regularly.
+const MAX_FORMER: usize = 4;
+
 /// Boards without SMBIOS, such as the Raspberry Pi, have this in place of a UUID.
 const BOARD_SERIAL: &str = "/sys/firmware/devicetree/base/serial-number";
 
@@ -55,6 +58,9 @@ pub(crate) struct HomeMachine {
     link: Option<String>,
     /// Another machine was seen to run with this identity there, and this one has given way.
     pub(crate) twin: Option<SocketAddr>,
+    /// Addresses that the member has had, the latest first. The machine that it was copied from may return there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former: Vec<SocketAddr>,
 }
 
 /// What a start does about its machine.
@@ -71,7 +77,7 @@ pub(crate) enum HomeVerdict {
 impl HomeMachine {
     pub(crate) fn observe(name: &str, address: IpAddr) -> Self {
         let (name, link) = (name.to_owned(), link_with(address));
-        Self { hardware: Hardware::read(), name, address: Some(address), link, twin: None }
+        Self { hardware: Hardware::read(), name, address: Some(address), link, ..Self::default() }
     }
 
     /// Returns `None` for a directory of an older version. A damaged file must not keep a member from starting.
@@ -121,7 +127,19 @@ impl HomeMachine {
         }
         let board = self.hardware.board.or(recorded.hardware.board);
         let hardware = Hardware { board, macs: self.hardware.macs };
-        HomeVerdict::Own(Self { hardware, link: recorded.link.or(self.link), ..self })
+        HomeVerdict::Own(Self {
+            hardware,
+            link: recorded.link.or(self.link),
+            former: recorded.former,
+            ..self
+        })
+    }
+
+    /// Notes the addresses that the member has `left`, and forgets those that are its `own` again.
+    pub(crate) fn note_move(&mut self, left: Vec<SocketAddr>, own: &[SocketAddr]) {
+        self.former.retain(|address| !left.contains(address) && !own.contains(address));
+        self.former.splice(..0, left);
+        self.former.truncate(MAX_FORMER);
     }
 }
 
@@ -156,7 +174,7 @@ mod tests {
             name: "worker-1".to_owned(),
             address: Some([192, 0, 2, address].into()),
             link: Some(link.to_owned()),
-            twin: None,
+            ..HomeMachine::default()
         }
     }
 

@@ -4,22 +4,28 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_messages::node::ReportRequest;
 use muster_types::NodeId;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::error;
 
 use super::report::send_report;
 use super::twins::{self, Twin, TwinSearch};
-use crate::machine::home;
+use crate::machine::home::{self, HomeMachine};
 use crate::status::LocalNode;
 use crate::status::instances::call_interval;
 
-/// Shows this instance of node `me`. Returns once it must give way, and has recorded that. `former` has the addresses
-/// that the node had before this start.
-pub async fn until_outranked(node: Arc<LocalNode>, me: NodeId, former: Vec<SocketAddr>) {
+/// Shortest time between two rounds. Each search of one twin is a call for the other.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shows this instance of node `me`. Returns once it must give way, and has recorded that.
+pub async fn until_outranked(node: Arc<LocalNode>, me: NodeId) {
+    let state_dir = node.paths.state_dir.clone();
+    let recorded = spawn_blocking(move || HomeMachine::load(&state_dir)).await;
+    let former = recorded.ok().flatten().map_or_default(|machine| machine.former);
     let Twin { address, .. } = wait_for_twin(&node, me, &former).await;
     error!(%address, "another machine runs as this node; stopping, with the pods");
     let record = spawn_blocking(move || home::record_twin(&node.paths.state_dir, address));
@@ -47,8 +53,11 @@ async fn wait_for_twin(node: &LocalNode, me: NodeId, former: &[SocketAddr]) -> T
         {
             return twin;
         }
-        let interval = call_interval(directory.len());
+        let interval = call_interval(directory.len()).saturating_sub(MIN_INTERVAL);
         drop(trust);
-        sleep(interval).await;
+        // A twin that calls is not kept waiting.
+        let mut calls = node.calling_twin.subscribe();
+        sleep(MIN_INTERVAL).await;
+        timeout(interval, calls.wait_for(Option::is_some)).await.ok();
     }
 }

@@ -2,13 +2,14 @@
 //! record of an earlier start can cause a false alarm. It all uses `muster-hello/1`, whose sessions replace no other.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use muster_messages::hello::{Presence, RenewRequest, TwinQuery, TwinReport};
-use muster_transport::endpoint::{Endpoint, MemberDirectory};
+use muster_transport::endpoint::{DirectoryEntry, Endpoint, MemberDirectory};
 use muster_types::address::parse_addresses;
 use muster_types::error::chain;
 use muster_types::{NodeId, Role};
@@ -26,6 +27,9 @@ const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Delay before the next control-plane node is asked for that record. Usually the first one is enough.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
+
+/// Workers that are asked in their place.
+const MAX_ASKED_WORKERS: usize = 8;
 
 /// Another running instance of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +115,16 @@ impl TwinSearch<'_> {
             // An older version knows of no twins, and is no reason to wait.
             Some(report.map_or_default(|report| parse_addresses(&report.addresses)))
         };
-        let answer = first(self.witnesses().into_iter().zip(0..).map(from));
+        let mut asked = self.witnesses();
+        // Only the workers can tell the only control-plane node that a copy has taken its place.
+        if asked.is_empty() {
+            let others = self.directory.iter().filter(|(node, _)| **node != self.me);
+            let address = |(node, peer): (&NodeId, &Arc<DirectoryEntry>)| {
+                Some((*node, *peer.addresses.first()?))
+            };
+            asked.extend(others.filter_map(address).take(MAX_ASKED_WORKERS));
+        }
+        let answer = first(asked.into_iter().zip(0..).map(from));
         timeout(RECORD_TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
     }
 

@@ -75,6 +75,11 @@ impl TrustStore {
         *self.timeline.borrow()
     }
 
+    /// Returns once this node has seen a higher timeline than this one. Cancel-safe.
+    pub async fn timeline_above(&self, timeline: Timeline) {
+        self.timeline.subscribe().wait_for(|own| *own > timeline).await.ok(); // `self` has the sender
+    }
+
     /// Stores the timeline of a member, if it is higher.
     pub async fn raise_timeline(&self, timeline: Timeline) {
         if timeline > self.timeline() {

@@ -33,11 +33,14 @@ pub async fn confirm(prepared: &PreparedNode) -> Result<bool, FatalError> {
     let recorded = HomeMachine::load(state.path());
     // Without a record every machine would take itself for the original.
     let had_record = recorded.is_some();
-    let (record, is_held) = match machine.judge(recorded, is_bound) {
+    let (mut record, is_held) = match machine.judge(recorded, is_bound) {
         HomeVerdict::Template => return Err(new_identity::order_for_template(state.path())),
         HomeVerdict::Own(record) => (record, false),
         HomeVerdict::Held(record) => (record, true),
     };
+    let (me, own) = (prepared.identity.node_id(), &addresses.first.announced);
+    let directory = membership.as_ref().map_or_default(NodeMembership::directory);
+    record.note_move(twins::other_addresses(&directory, &me, own), own);
     // A member with a full disk must still start.
     if let Err(error) = record.save(state.path()) {
         warn!(error = chain(&error), "cannot record this machine");
@@ -45,14 +48,12 @@ pub async fn confirm(prepared: &PreparedNode) -> Result<bool, FatalError> {
     if membership.is_none() && !is_held {
         return Ok(true);
     }
-    let (endpoint, directory) =
-        (open_endpoint(prepared)?, membership.as_ref().map_or_default(NodeMembership::directory));
-    let (me, instance) = (prepared.identity.node_id(), new_presence().instance);
+    let (endpoint, instance) = (open_endpoint(prepared)?, new_presence().instance);
     let search = TwinSearch { endpoint: &endpoint, directory: &directory, me, instance };
     let mut twin = record.twin;
     if !is_held {
         let is_at_home = had_record && record.is_at_home(addresses.first.local);
-        let found = search.before_start(&addresses.first.announced).await;
+        let found = search.before_start(own).await;
         let Some(found) = found.filter(|twin| twin.stops_start(config.role, is_at_home)) else {
             return Ok(true);
         };

@@ -84,7 +84,9 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
         Role::Worker => node.connected,
     };
     if *is_history_open && !connected {
-        return Some("one history after a restored disk; see `musterctl health`".to_owned());
+        return Some(
+            "one history after a restore or a recovery; see `musterctl health`".to_owned(),
+        );
     }
     if let Some(problem) = node.clock_problem.as_ref().filter(|_| !connected) {
         return Some(problem.clone());

@@ -67,6 +67,7 @@ pub use admit::AdmissionEffect;
 pub use applicants::Applicant;
 pub use audit::{AuditAction, AuditEntry, AuditExport};
 pub use authorities::ClusterAuthorities;
+pub use checkpoint::StateConfirmation;
 pub use command::{
     AuditActor, Command, MemberReport, Operator, OperatorOrigin, Release, ResetConsent,
     StateCheckpoint, TimestampedCommand,
@@ -82,7 +83,7 @@ pub use operators::OPERATOR_CHANGES;
 pub use outcome::{CommandOutcome, CommandRefusal, RefusalKind};
 pub use progress::{Era, RecordProgress};
 pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
-pub use removal::{RemovalPlan, RemovalStep, decide_removal};
+pub use removal::{RemovalLoss, RemovalPlan, RemovalStep, decide_removal};
 pub use requests::{KEPT_RESULTS, MAX_KEPT_REPLY, RequestResult};
 pub use reset::{PendingOperatorReset, RESET_WINDOW};
 pub use restore::{EtcdRestore, EtcdRestorePhase};

@@ -39,6 +39,9 @@ pub(super) struct Progress {
     eras: VecDeque<Era>,
     /// The timeline of the last recovery that the cluster has made by itself.
     pub(super) repaired: Timeline,
+    /// The numbers below the timeline that no recovery of this history has had.
+    #[serde(skip_serializing_if = "crate::codec::is_default")]
+    pub(super) skipped_timelines: u64,
 }
 
 impl Progress {

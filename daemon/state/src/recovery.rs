@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use muster_messages::OperatorMethod;
-use muster_types::{LogIndex, NodeId, Timeline};
+use muster_types::{LogIndex, NodeId, Timeline, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::command::RecoverCluster;
@@ -20,6 +20,12 @@ use super::{
 
 /// Time that every survivor must have been without a leader: several elections.
 const MIN_LEADERLESS: Duration = Duration::from_secs(5);
+
+/// Time in which the etcd of a node without a leader starts, and finds the other members.
+const ETCD_START: Duration = Duration::from_secs(20);
+
+/// Range of the step from a timeline that is ahead of the clock.
+const TIMELINE_STEPS: u64 = 1 << 16;
 
 /// The last entry of a log. A log with a greater one has every committed entry of the other (Raft, section
 /// 5.4.1).
@@ -40,7 +46,7 @@ pub struct SurvivingNode {
     /// `None` if its etcd has no log, or one that cannot be read.
     pub etcd: Option<LogEnd>,
     pub etcd_serves: bool,
-    /// Its disk has gone back, so it votes in neither Raft nor etcd. Its logs may still be the newest.
+    /// Its disk has gone back, or it has missed a recovery. So it votes in neither Raft nor etcd. Its logs may still be the newest.
     pub went_back: bool,
     /// The highest timeline that it has heard of.
     pub timeline: Timeline,
@@ -58,7 +64,9 @@ pub struct RecoveryPlan {
 impl RecoveryPlan {
     /// Returns the code that confirms this plan in this cluster, whichever admin asks.
     pub fn code(&self, state: &ClusterState) -> String {
-        let RecoverCluster { timeline, survivors, lost, etcd_source, .. } = &self.command;
+        let RecoverCluster { survivors, lost, etcd_source, .. } = &self.command;
+        // That of the command changes with the clock.
+        let timeline = state.timeline().next();
         let cluster = state.birth().map(|birth| birth.cluster_id);
         let plan = (cluster, timeline, survivors, lost, etcd_source, self.raft_source);
         let sum = digest(&SHA256, &codec::encode(&plan));
@@ -77,6 +85,7 @@ pub fn decide_recovery(
     voters: &[BTreeSet<NodeId>],
     survivors: &BTreeMap<NodeId, SurvivingNode>,
     by: AuditActor,
+    now: UnixMillis,
 ) -> Result<Option<RecoveryPlan>, CommandRefusal> {
     let raft_source = raft_source(voters, survivors)?;
     let etcd_source = etcd_source(state, survivors, raft_source)?;
@@ -84,7 +93,7 @@ pub fn decide_recovery(
         return Ok(None);
     }
     let heard = survivors.values().map(|survivor| survivor.timeline).max();
-    let timeline = state.next_timeline(heard.unwrap_or_default());
+    let timeline = state.next_timeline(heard.unwrap_or_default(), now);
     let survivors: BTreeSet<_> = survivors.keys().copied().collect();
     let lost = state.control_plane_ids().difference(&survivors).copied().collect();
     let command = RecoverCluster { timeline, survivors, lost, etcd_source, by };
@@ -155,6 +164,12 @@ fn etcd_source(
     {
         return Ok(None);
     }
+    let is_starting = |it: &SurvivingNode| it.leaderless_for.is_some_and(|time| time < ETCD_START);
+    // Only a running etcd shows whether it has promoted the learner.
+    if has_majority && survivors.values().any(is_starting) {
+        let why = "etcd may be about to find its majority; try again in a few seconds";
+        return Err(CommandRefusal::new(RefusalKind::NotNow, why));
+    }
     let candidates = holders(plan.voters()).all().filter(|(_, has_data)| *has_data);
     let newest = candidates.map(|(node, _)| node);
     let can_restore = state.feature_level() >= super::feature_level::ETCD_RESTORE;
@@ -176,15 +191,26 @@ fn etcd_source(
 }
 
 impl ClusterState {
-    /// The number of recoveries that this cluster has had.
+    /// A number that rises with each recovery; 0 before the first.
     pub fn timeline(&self) -> Timeline {
         self.timeline
     }
 
-    /// Returns the timeline of the next recovery. A restored disk may lack recoveries of which a node has `heard`.
-    pub fn next_timeline(&self, heard: Timeline) -> Timeline {
-        let may_skip = self.feature_level() >= super::feature_level::ONE_HISTORY;
-        if may_skip { self.timeline.max(heard).next() } else { self.timeline.next() }
+    /// The number of recoveries in this history.
+    pub fn recoveries(&self) -> u64 {
+        self.timeline.0.saturating_sub(self.progress.skipped_timelines)
+    }
+
+    /// Returns the timeline of a recovery that happens `now`. This state may lack recoveries of which a node has
+    /// `heard`, and others that no node can tell of. Only the clock keeps it apart from those, and above them.
+    pub fn next_timeline(&self, heard: Timeline, now: UnixMillis) -> Timeline {
+        if self.feature_level() < super::feature_level::ONE_HISTORY {
+            return self.timeline.next();
+        }
+        let least = self.timeline.max(heard).next().0;
+        let now = u64::try_from(now.as_millis()).unwrap_or_default();
+        // A clock that is behind still tells two recoveries apart.
+        Timeline(if now >= least { now } else { least.saturating_add(now % TIMELINE_STEPS) })
     }
 
     /// Returns a digest of what [`decide_recovery`] takes from the log: the control plane, these voters of Raft,
@@ -209,7 +235,9 @@ impl ClusterState {
         }
         let RecoverCluster { timeline, survivors, lost, etcd_source, .. } = recover;
         let votes = |node: &NodeId| self.etcd.node(node).is_some_and(|plan| plan.phase.has_vote());
-        let is_current = *timeline == self.next_timeline(Timeline(timeline.0.saturating_sub(1)))
+        let may_skip = self.feature_level() >= super::feature_level::ONE_HISTORY;
+        let is_current = (*timeline == self.timeline.next()
+            || may_skip && *timeline > self.timeline)
             && !survivors.is_empty()
             && survivors.is_disjoint(lost)
             && self.control_plane_ids() == survivors | lost
@@ -235,6 +263,7 @@ impl ClusterState {
             return Ok(CommandOutcome::Unchanged);
         }
         self.check_recover(recover)?;
+        self.progress.skipped_timelines += recover.timeline.0 - self.timeline.next().0;
         self.timeline = recover.timeline;
         if recover.by == AuditActor::Cluster
             && self.feature_level() >= super::feature_level::ONE_HISTORY

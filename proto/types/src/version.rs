@@ -85,7 +85,7 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// The number of recoveries that a cluster has had. A node ignores nodes of a lower timeline than its own. Encoded
+/// A number that rises with each recovery of a cluster. A node ignores nodes of a lower timeline than its own. Encoded
 /// as the bare number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]

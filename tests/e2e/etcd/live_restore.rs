@@ -16,7 +16,7 @@ const ALL: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
 const FOREIGN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../init/backup/samples/snapshot.zip");
 
 /// Starts the nodes that do not run. Returns a snapshot in which `kept` is `old`; in etcd it is `new`.
-fn with_backup(lab: &Lab, cluster: &mut LabCluster) -> Result<String> {
+pub(super) fn with_backup(lab: &Lab, cluster: &mut LabCluster) -> Result<String> {
     for name in cluster.names() {
         if cluster.node(&name).process.is_none() {
             cluster.start(&name)?;
@@ -46,7 +46,7 @@ pub(super) fn revision(cluster: &LabCluster) -> Result<i64> {
     reply["header"]["revision"].as_i64().context("no revision")
 }
 
-fn restore(cluster: &LabCluster, arguments: &str) -> Result<Value> {
+pub(super) fn restore(cluster: &LabCluster, arguments: &str) -> Result<Value> {
     cluster.run(&format!("etcd restore {arguments} --yes --timeout 4m -o json"))?.json()
 }
 
@@ -187,6 +187,15 @@ fn a_db_file_with_an_alarm_restores_an_etcd_that_has_lost_all_data() {
         }
         cluster.until_shown("logs musterd -n cp-1", "--restore-etcd is ignored")?;
         cluster.until_shown("recover", "musterctl etcd restore FILE")?;
+        // The bug: the name `db` alone switched the checksum off.
+        let named = lab.dir().join("db").display().to_string();
+        fs::copy(&file, &named)?;
+        let refused = cluster.run(&format!("etcd restore {named} --yes"))?;
+        ensure!(
+            refused.code == Some(1) && refused.err.contains("--allow-no-checksum"),
+            "{refused:?}"
+        );
+        let file = format!("{file} --allow-no-checksum");
         ensure!(restore(&cluster, &file)?["previousData"].is_null());
         cluster.until_healthy()?;
         until_kept(&cluster, &ALL, "new")?;
@@ -212,7 +221,12 @@ fn a_new_cluster_begins_with_a_db_file_above_its_revision() {
     scenario("restore-db", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         let file = FOREIGN.replace("snapshot.zip", "data-dir.tar.gz");
-        cluster.start_with("cp-1", &cluster.config.clone(), &["--restore-etcd", &file])?;
+        let config = cluster.config.clone();
+        cluster.start_with("cp-1", &config, &["--restore-etcd", &file])?;
+        let mut refused = cluster.node_mut("cp-1").process.take().context("no process")?;
+        ensure!(refused.wait_exit(muster_tests::cluster::HEALTHY)?.code() == Some(78));
+        drop(refused);
+        cluster.start_with("cp-1", &config, &["--restore-etcd", &file, "--allow-no-checksum"])?;
         cluster.until_healthy()?;
         ensure!(cluster.etcd_get("k40")?.len() == 100);
         ensure_watches_end(&cluster, &["cp-1"], 1000)

@@ -41,7 +41,7 @@ pub(super) fn until_kept(cluster: &LabCluster, name: &str, value: &str) -> Resul
     })
 }
 
-fn until_removed(cluster: &mut LabCluster, name: &str) -> Result<()> {
+pub(super) fn until_removed(cluster: &mut LabCluster, name: &str) -> Result<()> {
     let mut process = cluster.node_mut(name).process.take().context("a process")?;
     let status = process.wait_exit(HEALTHY)?;
     ensure!(status.code() == Some(78), "{name} ended with {status}");
@@ -57,7 +57,7 @@ fn until_listed(cluster: &LabCluster, asked: &str, text: &str) -> Result<()> {
     })
 }
 
-fn cut(lab: &Lab, cluster: &LabCluster, left: &[&str], right: &[&str]) -> Result<()> {
+pub(super) fn cut(lab: &Lab, cluster: &LabCluster, left: &[&str], right: &[&str]) -> Result<()> {
     let hosts =
         |names: &[&str]| names.iter().map(|name| &cluster.node(name).host).collect::<Vec<_>>();
     lab.partition(&hosts(left), &hosts(right))
@@ -94,7 +94,8 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
         confirm(&cluster, "cp-1", &plan)?;
         until_voters(&cluster, &["cp-1"])?;
         until_kept(&cluster, "cp-1", "last")?;
-        cluster.until_shown("audit", "timeline 1, etcd of cp-1, without cp-")?;
+        let first = cluster.timeline("cp-1")?;
+        cluster.until_shown("audit", &format!("timeline {first}, etcd of cp-1, without cp-"))?;
 
         the_lost_nodes_return(lab, &mut cluster)?;
 
@@ -111,7 +112,7 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
         // The node that joined later is the survivor of a second recovery.
         cluster.kill("cp-1")?;
         let plan = plan_at(&cluster, "cp-2")?;
-        ensure!(plan["timeline"] == 2, "{plan}");
+        ensure!(plan["timeline"].as_u64() > Some(first), "{plan}");
         confirm(&cluster, "cp-2", &plan)?;
         until_voters(&cluster, &["cp-2"])?;
         until_kept(&cluster, "cp-2", "new")
@@ -121,7 +122,6 @@ fn one_of_three_continues_after_a_power_cut_and_the_others_return_fenced() {
 /// They have a majority among themselves, and at first they reach the worker only.
 fn the_lost_nodes_return(lab: &Lab, cluster: &mut LabCluster) -> Result<()> {
     let membership = cluster.node("worker-1").host.dir().join("state/membership.json");
-    // It may try both lost nodes first, and `health` does not wait for that.
     eventually("the worker to see the recovery", || {
         let known = fs::read_to_string(&membership)?;
         ensure!(!known.contains("cp-2"), "{known}");

@@ -195,23 +195,61 @@ fn the_clone_of_the_only_control_plane_node_starts_no_second_cluster() {
     check_control_plane_clone(1);
 }
 
-/// The bug: the only control-plane node has no witness, so both machines served.
+fn runs_etcd(cluster: &LabCluster, machine: &str) -> Result<()> {
+    let ports = cluster.node(machine).host.script("ss -Hltn")?;
+    ensure!(ports.contains(":2379"), "{machine} runs no etcd: {ports}");
+    Ok(())
+}
+
+/// Switches `cp-1` off, and starts a copy of it on another machine.
+fn replace_control_plane(cluster: &mut LabCluster, machine: &str) -> Result<()> {
+    cluster.clone_image(&cluster.take_image("cp-1")?, machine)?;
+    cluster.kill("cp-1")?;
+    cluster.start(machine)?;
+    eventually("the replacement's etcd", || runs_etcd(cluster, machine))
+}
+
+/// The bug: the only control-plane node has no witness, and a restart made the copy forget its former address. So both
+/// machines served.
 #[test]
 fn the_former_machine_of_the_only_control_plane_node_gives_way_to_its_replacement() {
     scenario("replaced-control-plane", |lab| {
         let mut cluster = start(lab, &ClusterPlan::of(1).workers(1), &["cp-1"])?;
-        cluster.clone_image(&cluster.take_image("cp-1")?, "worker-1")?;
-        cluster.kill("cp-1")?;
-        let runs_etcd = |cluster: &LabCluster, machine: &str| {
-            let ports = cluster.node(machine).host.script("ss -Hltn")?;
-            ensure!(ports.contains(":2379"), "{machine} runs no etcd: {ports}");
+        replace_control_plane(&mut cluster, "worker-1")?;
+        let former = address(&cluster, "cp-1");
+        eventually("the new address on the disk", || {
+            let known = cluster.in_state("worker-1", "cat membership.json")?;
+            ensure!(!known.contains(&former), "{known}");
             Ok(())
-        };
-        cluster.start("worker-1")?;
+        })?;
+        cluster.reboot("worker-1")?;
         eventually("the replacement's etcd", || runs_etcd(&cluster, "worker-1"))?;
         cluster.start("cp-1")?;
         eventually("the former machine to wait", || stays_held(&cluster, "cp-1"))?;
         runs_etcd(&cluster, "worker-1")
+    });
+}
+
+/// The bug: it served its old data until the replacement had dialled it.
+#[test]
+fn a_worker_keeps_the_former_machine_of_the_only_control_plane_node_from_starting() {
+    scenario("replaced-with-worker", |lab| {
+        let mut cluster = start(lab, &ClusterPlan::of(1).workers(2), &["cp-1", "worker-1"])?;
+        replace_control_plane(&mut cluster, "worker-2")?;
+        let replacement = address(&cluster, "worker-2");
+        eventually("the worker to find the replacement", || {
+            let known = cluster.in_state("worker-1", "cat membership.json")?;
+            ensure!(known.contains(&replacement), "{known}");
+            Ok(())
+        })?;
+        cluster.start("cp-1")?;
+        eventually("the verdict", || {
+            let ports = cluster.node("cp-1").host.script("ss -Hltun")?;
+            let is_held = cluster.in_state("cp-1", "cat machine.json")?.contains(&replacement);
+            ensure!(is_held || ports.contains(":50000"), "it has not decided");
+            Ok(())
+        })?;
+        stays_held(&cluster, "cp-1")
     });
 }
 

@@ -44,7 +44,8 @@ impl Defrag {
 /// Rejects a node whose etcd does not answer. If the call were sent anyway, its failure would not
 /// show whether the defragmentation began.
 async fn check_etcd_answers(api: &mut ApiClient, node: &str) -> Result<(), CommandFailure> {
-    let EtcdStatusReply { members } = api.etcd_status(NOT_STARTED, EtcdStatusRequest {}).await?;
+    let EtcdStatusReply { members, .. } =
+        api.etcd_status(NOT_STARTED, EtcdStatusRequest {}).await?;
     match members.into_iter().find(|member| member.node == node && !member.unreachable.is_empty()) {
         Some(member) => {
             Err(EtcdError::NoAnswer { node: member.node, why: member.unreachable }.into())

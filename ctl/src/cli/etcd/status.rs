@@ -19,7 +19,7 @@ impl Status {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         let what = "ask etcd's members for their status";
-        let EtcdStatusReply { members } = api.etcd_status(what, EtcdStatusRequest {}).await?;
+        let EtcdStatusReply { members, .. } = api.etcd_status(what, EtcdStatusRequest {}).await?;
         let mut members = api.keep_target_nodes(members, |member| &member.node).await?;
         members.sort_by(|one, other| one.node.cmp(&other.node));
         let members = members.into_iter().map(MemberView::from).collect();

@@ -19,6 +19,8 @@ pub(super) struct EtcdLoss {
     remaining: usize,
     /// Nodes of the members that stop, if every member works.
     healthy: Option<Vec<String>>,
+    /// etcd has no leader, and none of the members that stop answers.
+    is_down_already: bool,
 }
 
 impl EtcdLoss {
@@ -26,11 +28,11 @@ impl EtcdLoss {
     /// stop. Later calls name the same nodes.
     pub(super) async fn ask(api: &mut ApiClient, what: &'static str) -> Result<Self, CallError> {
         let stopping = api.fix_selected_nodes(what).await?;
-        let EtcdStatusReply { members } = api.etcd_status(what, EtcdStatusRequest {}).await?;
-        Ok(Self::of(stopping, &members))
+        Ok(Self::of(stopping, &api.etcd_status(what, EtcdStatusRequest {}).await?))
     }
 
-    fn of(stopping: Vec<String>, members: &[EtcdMemberStatus]) -> Self {
+    fn of(stopping: Vec<String>, status: &EtcdStatusReply) -> Self {
+        let EtcdStatusReply { members, absent_voters } = status;
         let voters = members.iter().filter(|member| !member.learner);
         let remains =
             |member: &&EtcdMemberStatus| works(member, members) && !stopping.contains(&member.node);
@@ -38,7 +40,16 @@ impl EtcdLoss {
         let has_member = |node: &&String| members.iter().any(|member| member.node == **node);
         let is_healthy = members.iter().all(|member| works(member, members));
         let healthy = is_healthy.then(|| stopping.iter().filter(has_member).cloned().collect());
-        Self { voters: voters.count(), remaining, stopping, healthy }
+        let mut answering = members.iter().filter(|member| member.unreachable.is_empty());
+        let is_down_already =
+            answering.all(|member| has_no_leader(member) && !stopping.contains(&member.node));
+        let voters = voters.count() + absent_voters.len();
+        Self { stopping, voters, remaining, healthy, is_down_already }
+    }
+
+    /// Returns true if a restart of the members interrupts a majority, or a part of a future one.
+    pub(super) fn is_outage(&self) -> bool {
+        !self.leaves_majority() && !self.is_down_already
     }
 
     /// Returns the nodes of the members that stop, if they are several and every member answers.
@@ -67,9 +78,12 @@ impl EtcdLoss {
 
 /// Returns true if a member answers, and is not cut off from a leader among `all`.
 fn works(member: &EtcdMemberStatus, all: &[EtcdMemberStatus]) -> bool {
-    let is_cut_off = member.errors.iter().any(|error| error == NO_LEADER)
-        && all.iter().any(|other| other.leader);
+    let is_cut_off = has_no_leader(member) && all.iter().any(|other| other.leader);
     member.unreachable.is_empty() && !is_cut_off
+}
+
+fn has_no_leader(member: &EtcdMemberStatus) -> bool {
+    member.errors.iter().any(|error| error == NO_LEADER)
 }
 
 impl fmt::Display for EtcdLoss {
@@ -107,14 +121,18 @@ mod tests {
         };
         let learner = EtcdMemberStatus { learner: true, ..member("cp-4", "") };
         let mut members = vec![member("cp-1", ""), member("cp-2", ""), member("cp-3", ""), learner];
-        let loss = |members: &[_], nodes: &[&str]| {
-            EtcdLoss::of(nodes.iter().map(ToString::to_string).collect(), members)
+        let loss = |members: &[EtcdMemberStatus], nodes: &[&str]| {
+            let status = EtcdStatusReply { members: members.to_vec(), absent_voters: Vec::new() };
+            EtcdLoss::of(nodes.iter().map(ToString::to_string).collect(), &status)
         };
         let one = loss(&members, &["cp-1"]);
         assert!(one.leaves_majority() && one.to_string().contains("2 of 3"), "{one}");
         assert!(one.to_string().contains("if one more fails"), "{one}");
         let two = loss(&members, &["cp-1", "cp-2"]);
         assert!(!two.leaves_majority() && two.to_string().contains("(1 of 3 members)"), "{two}");
+        let (running, absent_voters) = (members.clone(), vec!["cp-5".to_owned()]);
+        let status = EtcdStatusReply { members: running, absent_voters };
+        assert!(EtcdLoss::of(vec!["cp-1".to_owned()], &status).is_outage(), "cp-5 counts");
         members[2].unreachable = "no answer".to_owned();
         assert!(!loss(&members, &["cp-1"]).leaves_majority(), "cp-3 is down");
     }

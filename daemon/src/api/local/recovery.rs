@@ -12,12 +12,10 @@ use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_units::units::etcd::{self, DataEnd};
 use tokio::time::timeout;
 use tonic::Status;
-use tracing::warn;
 
 use super::NodeCalls;
 use super::reply::blocking;
 use crate::etcd::live_restore::files::RestoreFiles;
-use crate::history::marker::WentBack;
 use crate::machine::convert;
 use crate::machine::state_dir::StateDir;
 use crate::raft::codec::decode;
@@ -87,16 +85,15 @@ impl NodeCalls {
         Ok(wire::UploadEtcdBackupReply {})
     }
 
-    /// Takes over the group on this node, or gives up its data.
+    /// Takes over the group on this node.
     pub(super) async fn recover(&self, request: TakeOverRequest) -> Result<TakeOverReply, Status> {
         let group = self.group()?;
-        if request.gives_up {
-            return self.give_up().await;
-        }
         let recover: muster_state::command::RecoverCluster = decode(&request.command, "recovery")?;
         let end = wire::LogEnd { term: request.term, leader: request.leader, index: request.index };
         let timeline = recover.timeline;
         group.take_over(recover, convert::log_end(&end)).await?;
+        // A node that had missed a recovery takes part again after that.
+        group.request_survey();
         let mut states = group.watch_state();
         let applied =
             timeout(COMMIT_TIMEOUT, states.wait_for(|state| state.timeline() >= timeline)).await;
@@ -108,20 +105,13 @@ impl NodeCalls {
             )),
         }
     }
-
-    /// The next start sets the data aside.
-    async fn give_up(&self) -> Result<TakeOverReply, Status> {
-        let state_dir = self.node.paths.state_dir.clone();
-        let ordered = blocking(move || WentBack::order_giving_up(&state_dir)).await?;
-        ordered.map_err(|error| Status::failed_precondition(chain(&*error)))?;
-        warn!("an operator has chosen the data of another node; giving up this node's history");
-        self.participant.executor.restart();
-        Ok(TakeOverReply {})
-    }
 }
 
 /// Reads the end of the data of this generation; `None` if it has none. Blocks.
 fn etcd_log(dir: &EtcdDir, generation: EtcdGeneration) -> Result<Option<wire::LogEnd>, String> {
+    if dir.wrong_data_marker(generation).exists() {
+        return Ok(None);
+    }
     let state = dir.generation_state(generation).map_err(|error| chain(&error))?;
     let GenerationState::Intact(record) = state else { return Ok(None) };
     let end = DataEnd::read(dir, generation, &record).map_err(|error| chain(&error))?;

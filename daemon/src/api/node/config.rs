@@ -22,6 +22,7 @@ pub(super) async fn fetch(group: &RaftGroup, caller: NodeId) -> Result<FetchConf
         (member.name.clone(), view::current_config(&state, group.deadline_time()));
     let rule = list_rule(&state);
     reply.merges_lists = rule.merges();
+    reply.timeline = Some(state.timeline().0);
     if member.is_control_plane() {
         return Ok(reply);
     }

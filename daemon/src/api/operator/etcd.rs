@@ -55,7 +55,8 @@ impl OperatorContext {
         for (node, _) in etcd_clients::members(&state) {
             asked.push(self.status_or_error(&state, node));
         }
-        Ok(wire::EtcdStatusReply { members: join_all(asked).await })
+        let absent_voters = state.etcd().absent_voters();
+        Ok(wire::EtcdStatusReply { members: join_all(asked).await, absent_voters })
     }
 
     async fn status_or_error(&self, state: &ClusterState, node: NodeId) -> wire::EtcdMemberStatus {

@@ -78,8 +78,15 @@ impl OperatorContext {
             BTreeSet::new(),
             vec![format!("without {}, etcd would have no majority", self.operations.name(node))],
         );
+        let absent = state.etcd().absent_voters();
+        reasons.extend(
+            absent.iter().map(|name| format!("the member of {name} is lost or being removed")),
+        );
         for (other, answers) in answers {
             let name = state.name_or_id(&other);
+            if absent.contains(&name) {
+                continue;
+            }
             if !evidence.answers(&other) {
                 reasons.push(format!("{name} does not answer"));
             } else if !answers {

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use futures::future::join_all;
-use muster_messages::node::{TakeOverReply, TakeOverRequest};
-use muster_messages::{OperatorMethod, operator as wire};
+use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use tonic::Status;
 
 use super::OperatorContext;
 use super::context::CallContext;
 use crate::health::history;
+use crate::history::survey;
 
 /// Describes each fork that these nodes know, with the commands that end it.
 pub(super) fn describe_forks(nodes: &[wire::NodeInventory]) -> Vec<String> {
@@ -20,7 +20,7 @@ pub(super) fn describe_forks(nodes: &[wire::NodeInventory]) -> Vec<String> {
     history::forks(&statuses.collect::<Vec<_>>()).into_iter().map(|it| it.text).collect()
 }
 
-/// Returns the nodes that conflict with `kept`, each with the changes that only it has. A silent one cannot be told.
+/// Returns the nodes that conflict with `kept`, each with the changes that only it has.
 fn losers(
     nodes: &[wire::NodeInventory],
     kept: &str,
@@ -35,7 +35,6 @@ fn losers(
             }
         }
     }
-    losers.retain(|name, _| !nodes.iter().any(|node| node.name == *name && node.raft.is_none()));
     losers
 }
 
@@ -54,10 +53,17 @@ impl OperatorContext {
         let known = state.find(keep).ok();
         let kept = known.map_or(keep, |member| member.name.as_str());
         let nodes = self.ask_both_sides(caller, &state, known.map(|member| member.id)).await;
-        if nodes.iter().any(|node| node.name == kept && node.raft.is_none()) {
+        // After a rotation on one side, the other one answers only a comparison.
+        let compared = self.operations.node.history.lock().compared.clone();
+        let is_silent = |name: &str| {
+            nodes.iter().any(|node| node.name == name && node.raft.is_none())
+                && !state.find(name).is_ok_and(|member| compared.contains(&member.id))
+        };
+        if is_silent(kept) {
             return Err(refusal(&format!("{kept} does not answer")));
         }
-        let losers = losers(&nodes, kept);
+        let mut losers = losers(&nodes, kept);
+        losers.retain(|name, _| !is_silent(name));
         if losers.is_empty() {
             state.find(keep).map_err(|error| Status::not_found(error.to_string()))?;
             return Err(refusal(&format!("no node that answers has another history than {kept}")));
@@ -103,13 +109,12 @@ impl OperatorContext {
         }
         // This node restarts when it gets the order.
         nodes.sort_by_key(|node| *node == self.group.me());
-        let order = TakeOverRequest { gives_up: true, ..TakeOverRequest::default() };
         for node in nodes {
-            let call = self.operations.call_node(caller, node, OperatorMethod::Recover, &order);
-            let TakeOverReply {} = call.await.map_err(|error| {
+            let order = Box::pin(survey::order_giving_up(&self.operations.node, &self.group, node));
+            order.await.map_err(|error| {
                 let (why, name) = (error.message(), state.name_or_id(&node));
                 Status::failed_precondition(format!(
-                    "{why}; repeat the command, with the address of {name} as --endpoint"
+                    "{name} keeps its data: {why}; repeat the command, with the address of {name} as --endpoint"
                 ))
             })?;
         }

@@ -18,10 +18,14 @@ use super::OperatorContext;
 use super::context::{CallContext, refusal_status};
 use super::fork::describe_forks;
 use crate::machine::convert;
+use crate::process::clock;
 use crate::raft::codec::encode;
 
 /// Time limit for a node's inventory. It reads up to 64 MB of etcd's log.
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Inventories that one call takes at most. `musterctl` waits 30 s.
+const MAX_INVENTORIES: usize = 3;
 
 /// Time limit for a takeover.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,13 +82,8 @@ impl OperatorContext {
             None => drop(self.operations.propose(Command::Recover(plan.command)).await?),
             Some((node, SurvivingNode { raft, .. })) => {
                 let (term, leader, index) = (raft.term, raft.leader.to_vec(), raft.index.0);
-                let request = TakeOverRequest {
-                    command: encode(&plan.command),
-                    term,
-                    leader,
-                    index,
-                    gives_up: false,
-                };
+                let request =
+                    TakeOverRequest { command: encode(&plan.command), term, leader, index };
                 let call = OperatorMethod::Recover;
                 let TakeOverReply {} = self
                     .operations
@@ -96,10 +95,9 @@ impl OperatorContext {
     }
 
     async fn inventory(&self, caller: &CallContext) -> Result<Inventory, Status> {
-        let state = self.group.state_with_whole_log().await?;
-        let (members, nodes) = self.ask_control_plane(caller, &state).await?;
+        let (state, members, nodes) = self.ask_until_settled(caller).await?;
         let survivors = members.iter().zip(&nodes);
-        let survivors = survivors.filter_map(|(member, node)| Some((member.id, survivor(node)?)));
+        let survivors = survivors.filter_map(|(member, node)| Some((*member, survivor(node)?)));
         let survivors = survivors.collect();
         // A recovery would have one side continue, with the nodes of the other one.
         let answers =
@@ -110,8 +108,29 @@ impl OperatorContext {
         }
         let voters = self.group.voter_sets();
         check_not_behind(&nodes, &state.membership_digest(&voters))?;
-        let plan = decide_recovery(&state, &voters, &survivors, caller.actor);
+        let plan = decide_recovery(&state, &voters, &survivors, caller.actor, clock::now_millis());
         Ok(Inventory { plan: plan.map_err(refusal_status)?, state, nodes, survivors })
+    }
+
+    /// Returns this node's state, its control plane by name, and the inventory of each node. Begins again if the members
+    /// of Raft or etcd change meanwhile.
+    async fn ask_until_settled(
+        &self,
+        caller: &CallContext,
+    ) -> Result<(Arc<ClusterState>, Vec<NodeId>, Vec<wire::NodeInventory>), Status> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let state = self.group.state_with_whole_log().await?;
+            let (members, nodes) = self.ask_control_plane(caller, &state).await?;
+            let own = state.membership_digest(&self.group.voter_sets());
+            // Without a leader, this node's log stays as it is.
+            let may_follow = attempts < MAX_INVENTORIES && self.group.has_live_leader();
+            if !may_follow || check_not_behind(&nodes, &own).is_ok() {
+                let members = members.iter().map(|member| member.id).collect();
+                return Ok((Arc::clone(&state), members, nodes));
+            }
+        }
     }
 
     /// Returns the control-plane members by name, and the inventory of each.
@@ -184,7 +203,7 @@ fn survivor(node: &wire::NodeInventory) -> Option<SurvivingNode> {
         raft: convert::log_end(node.raft.as_ref()?),
         etcd: node.etcd.as_ref().map(convert::log_end),
         etcd_serves: node.etcd_serves,
-        went_back: node.history.as_ref().is_some_and(|history| history.went_back),
+        went_back: node.history.as_ref().is_some_and(|it| it.went_back || it.missed_recovery),
         timeline: Timeline(node.timeline),
     })
 }

@@ -2,6 +2,7 @@
 
 use muster_backup::{BackupContents, MissingSecretsKey, REVISION_STEP, check_secrets};
 use muster_state::ClusterState;
+use muster_types::UnixMillis;
 use muster_units::units::ProgramVersion;
 
 /// Reason why an intact backup is refused.
@@ -53,9 +54,15 @@ pub(crate) fn check_readable(
 }
 
 /// Returns a revision above every one that a client has seen. Without the `present` one, it allows for the
-/// raises of the bootstrap and of each recovery.
-pub(super) fn next_revision(state: &ClusterState, backup: i64, present: Option<i64>) -> i64 {
-    let recoveries = i64::try_from(state.timeline().0).unwrap_or_default();
+/// raises of the bootstrap and of each recovery. A recovery reaches at least the clock's microseconds.
+pub(super) fn next_revision(
+    state: &ClusterState,
+    backup: i64,
+    present: Option<i64>,
+    now: UnixMillis,
+) -> i64 {
+    let recoveries = i64::try_from(state.recoveries()).unwrap_or_default();
     let steps = if present.is_some() { 1 } else { 2 + recoveries };
+    let present = present.or((recoveries > 0).then(|| now.as_millis().saturating_mul(1_000)));
     backup.max(state.restored_revision()).max(present.unwrap_or(0)) + steps * REVISION_STEP
 }

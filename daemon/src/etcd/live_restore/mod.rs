@@ -129,7 +129,8 @@ impl EtcdRestoreController {
             check::check_origin(state, &backup.contents)?;
         }
         let present = self.present_revision(state, plan.generation).await;
-        let revision = check::next_revision(state, backup.contents.revision, present);
+        let revision =
+            check::next_revision(state, backup.contents.revision, present, clock::now_millis());
         let (input, data) = (self.files.snapshot(id), self.files.data(id));
         let paths = self.files.clone();
         spawn_blocking(move || {

@@ -59,6 +59,8 @@ fn decide(me: u8, own: Position, peers: &[(u8, Peer)], change: impl FnOnce(&mut 
         etcd_lost_entries: false,
         lost: None,
         heard: Timeline::default(),
+        missed: None,
+        now: UnixMillis::default(),
     };
     change(&mut facts);
     next_step(&facts)
@@ -127,6 +129,39 @@ fn a_node_that_was_demoted_after_all_images_has_no_log_to_wait_for() {
     assert!(matches!(with(remembers(30)), Step::Recover(_)));
     let successor = Memory { stored: [(id(4), LogIndex(30))].into(), ..Memory::default() };
     assert_eq!(with(successor), Step::Wait, "its successor is silent");
+}
+
+/// A recovery that the nodes 1 and 2 have survived.
+fn recovered() -> Epoch {
+    let control_plane = [id(1), id(2)].into();
+    Epoch { timeline: Timeline(7), is_chosen: true, restored_revision: 0, control_plane }
+}
+
+#[test]
+fn a_node_that_has_missed_a_recovery_takes_part_only_to_get_it() {
+    let with = |peers: &[(u8, Peer)]| {
+        decide(1, sound(20, 20), peers, |facts| facts.missed = Some(Missed::Recovery(recovered())))
+    };
+    let (lost, survivor) =
+        (peer(sound(20, 20)), Peer { timeline: Timeline(7), ..peer(sound(22, 20)) });
+    assert_eq!(with(&[(3, lost.clone())]), Step::Pause);
+    assert_eq!(with(&[(2, survivor), (3, lost.clone())]), Step::CatchUp);
+    assert_eq!(with(&[(2, lost.clone()), (3, lost)]), Step::GoBack, "no disk has the recovery");
+}
+
+#[test]
+fn a_survivor_gives_up_what_the_lost_nodes_have_committed_but_not_its_own_changes() {
+    let memory = Memory { epoch: recovered(), ..Memory::default() };
+    let source = [(2, Peer { timeline: Timeline(7), memory, ..forked(sound(30, 30), 5, 0) })];
+    let led_by = |number| {
+        let own = Position {
+            log: LogEnd { leader: id(number), ..end(40) },
+            is_held: true,
+            ..sound(40, 40)
+        };
+        decide(1, own, &source, |facts| facts.missed = Some(Missed::Recovery(recovered())))
+    };
+    assert_eq!([led_by(3), led_by(1)], [Step::GiveUp(id(2)), Step::Pause]);
 }
 
 proptest! {

@@ -14,6 +14,7 @@ use openraft::rt::WatchReceiver as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::{JoinedAs, MemberRuntime, MemberTasks, controllers};
 use crate::api::hello::HelloService;
@@ -25,11 +26,13 @@ use crate::config::unit_turn::UnitTurn;
 use crate::controller::{Controller as _, Runtime};
 use crate::disruption::participant::Participant;
 use crate::disruption::reprieve;
+use crate::etcd::comparison::EtcdDataComparison;
 use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
+use crate::etcd::outlier::OutlierController;
+use crate::etcd::peers;
 use crate::etcd::restore::EtcdRestoreSource;
 use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
-use crate::etcd::{outlier, peers};
 use crate::history::guard::HistoryGuard;
 use crate::history::marker::WentBack;
 use crate::machine::state_dir::StateDir;
@@ -56,14 +59,16 @@ use muster_types::{ClusterId, NodeId};
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl MemberRuntime {
-    /// Starts Raft. A node that has been a member before votes only once it has compared its history.
+    /// Starts Raft. A node that has been a member before votes only once it has compared its history. `None` if
+    /// `musterd` restarts instead.
     async fn start_raft(
         &self,
         member_tasks: &mut MemberTasks,
         cluster: ClusterId,
         founders: Option<BTreeSet<NodeId>>,
         marker: Option<WentBack>,
-    ) -> Result<RaftGroup, FatalError> {
+        gossip: &Gossip,
+    ) -> Result<Option<RaftGroup>, FatalError> {
         let PreparedNode { identity, state, membership, .. } = &self.prepared;
         let start = raft::RaftStartOptions {
             dir: state.raft(),
@@ -75,10 +80,17 @@ impl MemberRuntime {
         let running =
             raft::start(start, self.endpoint.clone()).await.map_err(|e| raft_start_error(&e))?;
         let group = running.group.clone();
+        let stored = group.state_with_whole_log().await;
+        let stored = stored.map_err(|error| FatalError::Store(chain(&error)))?;
+        if stored.own_divergence(&group.me()).is_some() {
+            return self.give_up_state(member_tasks).await.map(|()| None);
+        }
+        drop(stored);
         let promoted = membership.as_ref().and_then(|own| own.role_since).unwrap_or_default();
         let guard = HistoryGuard {
             own: Arc::clone(&self.node),
             group: group.clone(),
+            liveness: gossip.liveness(),
             marker,
             stored_roles: membership.as_ref().map_or_default(|own| own.roles_version),
             promoted,
@@ -94,7 +106,22 @@ impl MemberRuntime {
         self.status.set_group(Some(group.clone()));
         compare_with_others(member_tasks, &group, state);
         member_tasks.stop.run_until_cancelled(replay(&group, promoted)).await;
-        Ok(group)
+        Ok(Some(group))
+    }
+
+    /// Restarts `musterd` without its Raft store. It then copies the data of the others, as after a fork.
+    async fn give_up_state(&self, member_tasks: &MemberTasks) -> Result<(), FatalError> {
+        warn!("a majority has contradicted the state on this node's disk; giving it up");
+        let state = Arc::clone(&self.prepared.state);
+        let order = move || {
+            WentBack::order_giving_up_log(state.path())
+                .map_err(|error| FatalError::state(state.path(), chain(&*error), &*error))
+        };
+        let ordered = tokio::task::spawn_blocking(order).await;
+        ordered.map_err(|_| FatalError::TaskPanicked("history"))??;
+        self.participant.executor.restart();
+        member_tasks.stop.cancelled().await;
+        Ok(())
     }
 
     /// Starts a control-plane member's tasks.
@@ -110,7 +137,9 @@ impl MemberRuntime {
             JoinedAs::Founder(it) if marker.is_none() => (Some(it.founding), Some(it.voters)),
             JoinedAs::Founder(_) | JoinedAs::Joiner => (None, None),
         };
-        let group = Box::pin(self.start_raft(member_tasks, cluster, founders, marker)).await?;
+        let started =
+            Box::pin(self.start_raft(member_tasks, cluster, founders, marker, gossip)).await?;
+        let Some(group) = started else { return Ok(()) };
         let PreparedNode { identity, state, etcd, restore_etcd, config, .. } = self.prepared;
         let MemberTasks { tasks, stop, config: agreed, .. } = member_tasks;
         tasks.spawn("config", source::run(group.clone(), agreed.clone(), stop.clone()));
@@ -136,14 +165,19 @@ impl MemberRuntime {
         let binary = etcd.ok_or(FatalError::TaskExited("etcd"))?;
         let unit =
             EtcdParts { binary, etcd_dir: EtcdDir::new(state.etcd()), restore: restore_etcd };
-        unit.start(member_tasks, &group, &self.status, &self.node)?;
+        let comparison = unit.start(member_tasks, &group, &self.status, &self.node)?;
         meet_others(member_tasks, &group, self.hello, &identity, &self.sources, gossip);
         let files = MachineFiles { state, identity, audit: config.audit.file };
         files.start(member_tasks, &group, &self.status);
         let MemberTasks { tasks, stop, .. } = member_tasks;
         tasks.spawn("report", report::run(group.clone(), self.status.reader(), stop.clone()));
-        let operations =
-            Operations::new(group, self.participant, self.node_calls, gossip.liveness());
+        let operations = Operations::new(
+            group,
+            self.participant,
+            self.node_calls,
+            comparison,
+            gossip.liveness(),
+        );
         let operations = Arc::new(operations);
         let context = Arc::new(OperatorContext::new(Arc::clone(&operations), self.api_calls));
         let serve = operator::serve(self.operator_port, server_certificate, context, stop.clone());
@@ -253,14 +287,14 @@ struct EtcdParts {
 }
 
 impl EtcdParts {
-    /// Starts the unit, and the tasks that look after it.
+    /// Starts the unit, and the tasks that look after it. Returns their comparison of the members, for `health`.
     fn start(
         self,
         member_tasks: &mut MemberTasks,
         group: &RaftGroup,
         status: &StatusWriter,
         node: &Arc<LocalNode>,
-    ) -> Result<(), FatalError> {
+    ) -> Result<Arc<EtcdDataComparison>, FatalError> {
         let Self { binary, etcd_dir, restore } = self;
         let MemberTasks { tasks, stop, stop_etcd, .. } = member_tasks;
         let (handle, owner) = EtcdUnit::new(etcd_dir.clone(), policy())
@@ -281,6 +315,15 @@ impl EtcdParts {
         tasks.spawn("etcd-restore", restores.run(stop.clone()));
         let start = start_after_restore(group.clone(), node.orders.clone(), stop.clone());
         tasks.spawn("etcd-restore-start", start);
+        let comparison = Arc::default();
+        let outlier = OutlierController::new(
+            group.clone(),
+            Arc::clone(node),
+            handle.clone(),
+            Arc::clone(&comparison),
+        );
+        let runtime = Runtime::new(group.clone(), &status.reader(), stop.clone());
+        tasks.spawn(OutlierController::NAME, runtime.always(outlier));
         let unit = EtcdUnitController {
             group: group.clone(),
             binary,
@@ -296,8 +339,7 @@ impl EtcdParts {
         let paths = Arc::clone(&node.paths);
         let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
         tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
-        tasks.spawn("etcd-outlier", outlier::run(group.clone(), Arc::clone(node), stop.clone()));
-        Ok(())
+        Ok(comparison)
     }
 }
 

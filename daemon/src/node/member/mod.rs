@@ -46,7 +46,6 @@ use crate::membership::former_cluster;
 use crate::membership::founding::FoundingInputs;
 use crate::membership::instance;
 use crate::membership::role_change;
-use crate::membership::twins;
 use crate::metrics::api_calls::ApiCallMetrics;
 use crate::metrics::server::MetricsServer;
 use crate::pki::trust_store::TrustStore;
@@ -315,10 +314,7 @@ impl MemberRuntime {
     /// Ends the member's tasks and its pods, as a removal does, once it must give way to another machine with its key.
     /// The result is cancelled then.
     fn watch_twins(&self, member_tasks: &mut MemberTasks) -> CancellationToken {
-        let PreparedNode { membership, addresses, .. } = &self.prepared;
-        let directory = membership.as_ref().map_or_default(NodeMembership::directory);
-        let former = twins::other_addresses(&directory, &self.me(), &addresses.first.announced);
-        let watch = Box::pin(instance::until_outranked(Arc::clone(&self.node), self.me(), former));
+        let watch = Box::pin(instance::until_outranked(Arc::clone(&self.node), self.me()));
         let (status, stop) = (self.status.clone(), member_tasks.stop.clone());
         let outranked = CancellationToken::new();
         let result = outranked.clone();

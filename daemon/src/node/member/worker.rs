@@ -33,7 +33,8 @@ impl MemberRuntime {
                 audit_file::run(path, source, self.status.clone(), stop.clone()),
             );
         }
-        tasks.spawn("witness", witness::run(me, Arc::clone(&self.node), stop.clone()));
+        let (node, trust_store) = (Arc::clone(&self.node), self.trust_store.clone());
+        tasks.spawn("witness", witness::run(me, node, trust_store, stop.clone()));
         let watcher = ClusterViewWatcher {
             me,
             endpoint: self.endpoint.clone(),

@@ -1,10 +1,10 @@
 //! Entries of the audit log for the file of a node. A worker gets only those about itself: a join token must not
 //! be enough to read the log.
 
-use muster_types::{LogIndex, UnixMillis};
+use muster_types::{LogIndex, Timeline, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::AuditEntry;
+use super::{AuditAction, AuditEntry};
 use crate::{ClusterState, Member};
 
 /// Entries that a worker gets at a time.
@@ -21,6 +21,12 @@ pub struct AuditExport {
     pub evicted_index: LogIndex,
     #[serde(rename = "time_ms")]
     pub time: UnixMillis,
+    /// The timeline of the log; `None` from a version before 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Timeline>,
+    /// The index of the recovery that has begun that timeline, while the log has its entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_index: Option<LogIndex>,
 }
 
 impl ClusterState {
@@ -50,6 +56,15 @@ impl ClusterState {
 
     fn export(&self, entries: Vec<&AuditEntry>, index: LogIndex) -> AuditExport {
         let entries = entries.into_iter().cloned().collect();
-        AuditExport { entries, index, evicted_index: self.evicted_audit_index(), time: self.now() }
+        let recover = AuditAction::Recover.to_string();
+        let recovery = self.audit().rfind(|entry| entry.action == recover && entry.is_ok());
+        AuditExport {
+            entries,
+            index,
+            evicted_index: self.evicted_audit_index(),
+            time: self.now(),
+            timeline: Some(self.timeline()),
+            recovered_index: recovery.map(|entry| entry.index),
+        }
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer, InitialClusterState};
-use muster_types::{ETCD_PEER_PORT, LogIndex, NodeId, Timeline};
+use muster_types::{ETCD_PEER_PORT, FeatureLevel, LogIndex, NodeId, Timeline};
 use serde::{Deserialize, Serialize};
 
 pub use change::EtcdChange;
@@ -117,7 +117,7 @@ pub struct LeftoverMember {
     pub member_id: Option<EtcdMemberId>,
     pub generation: EtcdGeneration,
     pub peer: EtcdPeer,
-    /// The member was a learner when its node was removed.
+    /// The member had no vote when its node was removed.
     #[serde(default)]
     pub learner: bool,
 }
@@ -264,18 +264,22 @@ impl EtcdPlan {
 
     /// Takes a removed node out of the plan and schedules the removal of its etcd member, if any. A
     /// waiting node that had a member before leaves its name, in case that member still exists.
-    pub(super) fn remove_node(&mut self, node: &NodeId) {
+    pub(super) fn remove_node(&mut self, node: &NodeId, level: FeatureLevel) {
         let Some(node_plan) = self.nodes.remove(node) else { return };
         if matches!(node_plan.phase, EtcdMemberPhase::Waiting)
             && node_plan.generation == EtcdGeneration::FIRST
         {
             return;
         }
+        let has_no_vote = match node_plan.phase {
+            EtcdMemberPhase::Waiting => level >= super::feature_level::ONE_HISTORY,
+            phase => matches!(phase, EtcdMemberPhase::Learner { .. }),
+        };
         let removal = LeftoverMember {
             member_id: node_plan.phase.member_id(),
             generation: node_plan.generation,
             peer: node_plan.peer,
-            learner: matches!(node_plan.phase, EtcdMemberPhase::Learner { .. }),
+            learner: has_no_vote,
         };
         self.leftover_members.insert(*node, removal);
     }
@@ -319,6 +323,15 @@ impl EtcdPlan {
         });
         let removed = self.leftover_members.iter().filter(|(_, removal)| !removal.learner);
         planned.chain(removed.map(|(node, _)| (*node, false))).collect()
+    }
+
+    /// Returns the names of the voters that never answer: lost members, and those of removed nodes.
+    pub fn absent_voters(&self) -> Vec<String> {
+        let peer = |node: &NodeId| {
+            let leftover = || Some(&self.leftover_members.get(node)?.peer);
+            self.nodes.get(node).map(|node_plan| &node_plan.peer).or_else(leftover)
+        };
+        self.voters().silent().filter_map(peer).map(|peer| peer.name.to_string()).collect()
     }
 
     /// The voters by the plan, of which those answer that have their data and for which `answers` holds.

@@ -42,7 +42,8 @@ fn decide(
     survivors: impl IntoIterator<Item = (u8, SurvivingNode)>,
 ) -> Result<Option<RecoveryPlan>, CommandRefusal> {
     let survivors = survivors.into_iter().map(|(number, one)| (id(number), one)).collect();
-    decide_recovery(&replica.state, &[replica.state.control_plane_ids()], &survivors, by(ADMIN))
+    let (voters, now) = ([replica.state.control_plane_ids()], UnixMillis::from_millis(5_000));
+    decide_recovery(&replica.state, &voters, &survivors, by(ADMIN), now)
 }
 
 #[test]
@@ -115,6 +116,10 @@ fn a_learner_that_etcd_may_have_promoted_counts_as_a_voter() {
         decide(&replica, [(1, alone)]).unwrap().unwrap().command.etcd_source
     };
     assert_eq!([source(false), source(true)], [Some(id(1)), None]);
+    let leaderless_for = Some(Duration::from_secs(8));
+    let started = SurvivingNode { leaderless_for, ..survivor((1, 9), Some((2, 7))) };
+    let refusal = decide(&replica, [(1, started)]).unwrap_err();
+    assert_eq!(refusal.kind, RefusalKind::NotNow, "its etcd has yet to start");
 
     let learner = SurvivingNode { etcd_serves: true, ..following(Some((2, 7))) };
     let refusal = decide(&replica, [(1, following(None)), (2, learner)]).unwrap_err();
@@ -163,6 +168,46 @@ fn a_code_confirms_one_plan() {
     };
     assert_eq!(code(1, 9), code(1, 10));
     assert_ne!(code(1, 9), code(2, 9));
+}
+
+/// Returns a cluster of three at the feature level that has one history.
+fn with_one_history() -> TestReplica {
+    let mut replica = TestReplica::founded(3);
+    for number in 1..=3 {
+        let feature_level = Some(crate::feature_level::ONE_HISTORY);
+        let report = crate::MemberReport { feature_level, ..crate::fixtures::report(number) };
+        replica.done(Command::Report(report));
+    }
+    replica
+}
+
+#[test]
+fn recoveries_that_know_nothing_of_each_other_get_different_timelines() {
+    let mut replica = with_one_history();
+    let next = |replica: &TestReplica, heard, now| {
+        replica.state.next_timeline(Timeline(heard), UnixMillis::from_millis(now))
+    };
+    assert!(next(&replica, 0, 5_000) < next(&replica, 0, 5_001));
+    let behind = [next(&replica, 9_000, 5_000), next(&replica, 9_000, 5_001)];
+    assert!(behind[0] != behind[1] && behind.iter().all(|it| *it > Timeline(9_000)), "{behind:?}");
+
+    let timeline = next(&replica, 0, 5_000);
+    replica.done(Command::Recover(RecoverCluster { timeline, ..sample() }));
+    assert_eq!((replica.state.timeline(), replica.state.recoveries()), (timeline, 1));
+    let (timeline, lost) = (Timeline(4_000), BTreeSet::new());
+    let earlier = Command::Recover(RecoverCluster { timeline, lost, ..sample() });
+    assert_eq!(replica.refused(earlier).kind, RefusalKind::Stale);
+}
+
+/// The bug: it left a voter in the plan, so the source alone seemed to be no majority.
+#[test]
+fn the_removal_of_a_survivor_that_waits_for_etcd_leaves_the_majority() {
+    let mut replica = with_one_history();
+    let (survivors, lost) = (ids([1, 2]), ids([3]));
+    replica.done(Command::Recover(RecoverCluster { survivors, lost, ..sample() }));
+    replica.run(Command::Remove(crate::command::RemoveMember::new(id(2), by(ADMIN))));
+    assert!(replica.state.is_removed(&id(2)));
+    assert!(replica.state.etcd().has_majority(|node| *node == id(1)));
 }
 
 proptest! {

@@ -3,6 +3,7 @@
 
 use muster_types::{NodeId, NodeName};
 
+use super::loss::RemovalLoss;
 use super::refusal::{at_risk, no_majority};
 use crate::quorum::Voters;
 use crate::{ClusterState, CommandRefusal};
@@ -61,24 +62,14 @@ impl EtcdQuorum {
     }
 
     /// The cost of a forced removal. `None` if etcd keeps its quorum.
-    pub(super) fn loss(&self, state: &ClusterState) -> Option<String> {
+    pub(super) fn loss(&self) -> Option<RemovalLoss> {
         match self {
             Self::Holds => None,
             Self::Stops { silent, .. } => {
-                let silent: Vec<_> = silent.iter().map(|node| state.name_or_id(node)).collect();
-                Some(format!(
-                    "etcd will have no majority until the return of {}; if that is impossible, \
-                     it needs `musterctl recover` or a snapshot",
-                    silent.join(", ")
-                ))
+                Some(RemovalLoss::Outage(silent.iter().copied().collect()))
             }
-            Self::NeedsVote => {
-                Some("etcd will have no majority until `musterctl recover`".to_owned())
-            }
-            Self::Ends => Some(
-                "etcd will never have a majority again: its data is lost except for snapshots"
-                    .to_owned(),
-            ),
+            Self::NeedsVote => Some(RemovalLoss::Recovery),
+            Self::Ends => Some(RemovalLoss::Data),
         }
     }
 }

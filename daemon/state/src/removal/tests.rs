@@ -350,7 +350,7 @@ fn etcd_is_stopped_only_by_force_and_the_cost_is_stated() {
     );
     let forced = world.decide(2, true).unwrap();
     assert_eq!(
-        forced.loss.unwrap(),
+        forced.loss.unwrap().describe(&world.state),
         "etcd will have no majority until the return of node-3; if that is impossible, it needs \
          `musterctl recover` or a snapshot"
     );
@@ -368,7 +368,7 @@ fn the_only_copy_of_etcds_data_stays_even_by_force_while_its_node_answers() {
         assert!(refusal.message.contains("never have a majority"), "{}", refusal.message);
     }
     world.silence(&[id(2)].into());
-    assert!(world.decide(2, true).unwrap().loss.unwrap().contains("lost except for snapshots"));
+    assert_eq!(world.decide(2, true).unwrap().loss, Some(RemovalLoss::Data));
 }
 
 /// The bug: no loss was stated. etcd stayed at one of two voters, although the node's start would have healed it.
@@ -377,7 +377,7 @@ fn a_silent_voter_of_two_in_etcd_is_removed_only_by_force() {
     let mut world = World::new(&[Etcd::Voter, Etcd::Voter, Etcd::Learner]);
     world.silence(&[id(2)].into());
     assert!(world.refused(2, false).message.contains("start node-2 again"));
-    assert!(world.decide(2, true).unwrap().loss.unwrap().contains("musterctl recover"));
+    assert_eq!(world.decide(2, true).unwrap().loss, Some(RemovalLoss::Recovery));
 }
 
 /// The order of the checks: a caller without the role learns nothing about the cluster.

@@ -113,6 +113,37 @@ fn an_operator_keeps_the_restored_side_after_all_nodes_have_restarted() {
     });
 }
 
+/// The bug: the order needed a session between the sides, and they had different CAs.
+#[test]
+fn an_operator_keeps_the_side_that_has_rotated_its_keys() {
+    scenario("fork-rotated", |lab| {
+        let mut observed = ObservedCluster::start(lab, &ClusterPlan::of(3))?;
+        observed.put("cp-1", "common")?;
+        THREE.iter().try_for_each(|name| observed.cluster.power_off(name))?;
+        let images = [observed.cluster.take_image("cp-1")?, observed.cluster.take_image("cp-3")?];
+        observed.start_nodes(&THREE)?;
+        observed.cluster.until_healthy()?;
+        observed.rotate()?;
+        observed.follow_rotation()?;
+        observed.put("cp-2", "newer")?;
+        outlast_unnoticed_span();
+        observed.cluster.power_off("cp-2")?;
+        images.iter().try_for_each(|image| observed.cluster.restore_image(image))?;
+        observed.start_nodes(&["cp-1", "cp-3"])?;
+        observed.put("cp-1", "restored")?;
+        observed.cluster.start("cp-2")?;
+        observed.until_history_fails("cp-2", &FORK)?;
+        eventually("the choice of both", || {
+            let line = ["recover", "--keep", "cp-2", "--dry-run"];
+            let plan = observed.cluster.ctl_at("cp-2", &line)?;
+            ensure!(format!("{}{}", plan.out, plan.err).contains("only on cp-1, cp-3"), "{plan:?}");
+            Ok(())
+        })?;
+        keep(&observed, "cp-2", "cp-2")?;
+        observed.until_agreed(&THREE, &["common", "newer"]).map(drop)
+    });
+}
+
 /// The bug: its etcd met the restored ones before the node could stop it, and took their entries.
 #[test]
 fn a_node_that_kept_running_takes_nothing_from_the_other_side() {
