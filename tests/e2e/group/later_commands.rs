@@ -111,18 +111,21 @@ fn an_old_document_of_a_node_sets_no_old_value_unasked() {
         cluster.start_all()?;
         cluster.until_complete()?;
         let path = cluster.operator.dir().join("cp-1.yaml");
-        let apply = |keep: u32, more: &str| {
-            fs::write(&path, format!("cluster: {{etcd: {{snapshots: {{keep: {keep}}}}}}}\n"))?;
+        let apply = |hours: u32, more: &str| {
+            fs::write(
+                &path,
+                format!("cluster: {{etcd: {{snapshots: {{interval: {hours}h}}}}}}\n"),
+            )?;
             cluster.run(&format!("apply-config -n cp-1 -f {}{more}", path.display()))
         };
         let has = |text| anyhow::Ok(cluster.run("config get")?.success()?.contains(text));
-        apply(31, "")?.success()?;
-        apply(32, "")?.success()?;
-        let old = apply(31, "")?;
-        ensure!(has("keep: 32")?, "the old value is back: {old:?}");
-        ensure!(old.failure(2)?.contains("cluster.etcd.snapshots.keep"));
-        apply(31, " --yes")?.success()?;
-        ensure!(has("keep: 31")?);
+        apply(2, "")?.success()?;
+        apply(3, "")?.success()?;
+        let old = apply(2, "")?;
+        ensure!(has("interval: 3h")?, "the old value is back: {old:?}");
+        ensure!(old.failure(2)?.contains("cluster.etcd.snapshots.interval"));
+        apply(2, " --yes")?.success()?;
+        ensure!(has("interval: 2h")?);
         Ok(())
     });
 }
