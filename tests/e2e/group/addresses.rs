@@ -9,6 +9,7 @@ use muster_tests::lab::{AddressFamilies, LabHost, run};
 use muster_tests::{
     ClusterPlan, DiscoveryMethod, LabCluster, PausedEtcd, PausedStep, eventually, scenario, until,
 };
+use musterd::machine::membership_file::NodeMembership;
 use serde_json::{Value, json};
 
 /// Runs `ip` on a host.
@@ -160,6 +161,38 @@ fn a_member_leaves_a_floating_address_once_the_machine_has_its_own() {
         until("the own address", Duration::from_mins(1), || {
             assert_addresses(&cluster).map_err(|error| error.to_string())
         })
+    });
+}
+
+/// The bug: the former address from gossip stayed in front of the registry's. The routes to pods use the first one.
+#[test]
+fn a_node_that_has_missed_a_move_takes_the_address_of_the_registry() {
+    scenario("missed-move", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(2))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let [watcher, mut mover] =
+            ["worker-1", "worker-2"].map(|name| cluster.node(name).host.clone());
+        let until_known = |address: Ipv4Addr| {
+            until("worker-1 to know the address", Duration::from_secs(90), || {
+                let stored = NodeMembership::load(&watcher.dir().join("state/membership.json"));
+                let directory = stored.ok().flatten().map_or_default(|stored| stored.directory());
+                let entry = directory.values().find(|entry| entry.name.as_str() == "worker-2");
+                let known = entry.map_or_default(|entry| entry.addresses.clone());
+                if known.first().is_some_and(|first| first.ip() == address) {
+                    Ok(())
+                } else {
+                    Err(known)
+                }
+            })
+        };
+        // The first move makes sure that the two have spoken.
+        let (heard, missed) = (Ipv4Addr::new(10, 77, 0, 101), Ipv4Addr::new(10, 77, 0, 102));
+        mover.change_address(heard)?;
+        until_known(heard)?;
+        lab.partition(&[&watcher], &[&mover])?;
+        mover.change_address(missed)?;
+        until_known(missed)
     });
 }
 

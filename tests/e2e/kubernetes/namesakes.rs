@@ -53,7 +53,7 @@ fn only_the_node_of_a_removed_member_is_deleted_and_its_cordon_is_not_inherited(
 
 /// The bug: only `config apply` looked for another owner.
 #[test]
-fn health_names_a_machine_that_takes_the_floating_address_later() {
+fn health_warns_of_a_machine_that_takes_the_floating_address_later() {
     exclusive_scenario("contested-address", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).kubernetes())?;
         cluster.start_all()?;
@@ -61,8 +61,10 @@ fn health_names_a_machine_that_takes_the_floating_address_later() {
         apply(&cluster, &format!("{{interface: eth0, vip: {{ip: {FLOATING_V4}}}}}"), "")?
             .success()?;
         until_held(&cluster, FLOATING_V4, None)?;
-        let is_named =
-            || anyhow::Ok(cluster.run("health -o json")?.out.contains("in use by the machine"));
+        let is_named = || {
+            let warns = cluster.run("health")?.out.contains("cp-1 has 1 problem");
+            anyhow::Ok(warns && cluster.run("config status")?.out.contains("in use by the machine"))
+        };
         let other = lab.host("other")?;
         other.script(&format!("ip addr add {FLOATING_V4}/24 dev eth0"))?;
         until("the conflict", Duration::from_secs(90), || match is_named() {
