@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use muster_backup::ChecksumRule;
 use muster_backup::{EtcdBackup, REVISION_STEP, check_secrets};
 use muster_config::NodeConfig;
 use muster_formation::birth::{BirthCommitment, BirthRecord};
@@ -95,7 +96,7 @@ fn desired_restore(
 /// matters: once this node's etcd has started, it need not exist any more.
 pub fn check(
     dir: &Path,
-    given: Option<&Path>,
+    given: Option<(&Path, ChecksumRule)>,
     is_member: bool,
 ) -> Result<Option<EtcdRestoreSource>, FatalError> {
     let marker = StateDir::restore_in(dir);
@@ -103,8 +104,14 @@ pub fn check(
     let is_raised = written.is_some_and(|(_, is_raised)| is_raised);
     let written = written.map(|(digest, _)| digest);
     let birth_progress = if is_member { BirthProgress::Member } else { birth_progress(dir)? };
-    let file = given.filter(|_| birth_progress != BirthProgress::Member || written.is_some());
-    let verified = file.map(|file| open(file, dir)).transpose().map_err(FatalError::Machine)?;
+    let given = given.filter(|_| birth_progress != BirthProgress::Member || written.is_some());
+    let verified = given.map(|(file, rule)| {
+        // The digest of the promise takes the place of the checksum.
+        let is_promised = birth_progress != BirthProgress::Free;
+        open(file, dir, if is_promised { ChecksumRule::Optional } else { rule })
+    });
+    let verified = verified.transpose().map_err(FatalError::Machine)?;
+    let file = given.map(|(file, _)| file);
     let shown = file.map_or_default(|file| file.display().to_string());
     match desired_restore(
         birth_progress,
@@ -131,9 +138,9 @@ pub fn check(
 }
 
 /// Verifies a backup. A packed one is unpacked on the disk of `dir`, which need not exist.
-fn open(file: &Path, dir: &Path) -> Result<EtcdBackup, String> {
+fn open(file: &Path, dir: &Path, rule: ChecksumRule) -> Result<EtcdBackup, String> {
     let scratch = dir.ancestors().find(|above| above.is_dir()).unwrap_or(dir);
-    EtcdBackup::open(file, scratch).map_err(|error| {
+    EtcdBackup::open(file, scratch, rule).map_err(|error| {
         format!("--restore-etcd: cannot use snapshot {}: {}", file.display(), chain(&error))
     })
 }
@@ -243,7 +250,7 @@ impl EtcdRestoreSource {
         let (root, input) = (etcd_dir.root().to_owned(), etcd_dir.root().join("restore.snapshot"));
         let prepared = tokio::task::spawn_blocking(move || {
             muster_files::create_private_directory(&root).map_err(|error| chain(&error))?;
-            let mut backup = open(&file, &root)?;
+            let mut backup = open(&file, &root, ChecksumRule::Optional)?;
             if backup.digest != digest.0 {
                 return Err(missing);
             }
@@ -331,8 +338,9 @@ mod tests {
         assert_eq!(desired_restore(BirthProgress::Member, None, None), DesiredRestore::None);
         let dir = tempfile::tempdir().unwrap();
         let gone = dir.path().join("gone.db");
-        assert_eq!(check(dir.path(), Some(&gone), true).unwrap(), None);
-        check(dir.path(), Some(&gone), false).unwrap_err();
+        let given = Some((gone.as_path(), ChecksumRule::Required));
+        assert_eq!(check(dir.path(), given, true).unwrap(), None);
+        check(dir.path(), given, false).unwrap_err();
     }
 
     /// A later version may write more lines.

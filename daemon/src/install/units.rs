@@ -108,6 +108,7 @@ impl UnitSettings<'_> {
             words
                 .extend(path.as_ref().map(quote).transpose()?.map(|path| format!("{flag} {path}")));
         }
+        words.extend(self.args.allow_no_checksum.then(|| "--allow-no-checksum".to_owned()));
         words.extend(name.as_ref().map(|name| format!("--name {name}")));
         words.extend(address.map(|address| format!("--address {address}")));
         words.extend((*log_format == LogFormat::Json).then(|| "--log-format json".to_owned()));

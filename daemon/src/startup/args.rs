@@ -55,6 +55,9 @@ pub struct Args {
     /// Restore this etcd snapshot when the cluster is born; give the same file on every founder
     #[arg(long, value_name = "FILE", value_parser = absolute_path())]
     pub restore_etcd: Option<PathBuf>,
+    /// Let --restore-etcd accept a backup without a checksum, such as etcd's `db` file
+    #[arg(long, global = true)]
+    pub allow_no_checksum: bool,
     /// Check the configuration and this machine, change nothing, and exit
     #[arg(long)]
     pub check: bool,

@@ -16,6 +16,20 @@ use crate::unpack;
 const SECTOR: u64 = 512;
 const DIGEST_LENGTH: usize = 32;
 
+/// Whether a backup may lack its checksum. One that it has is always compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChecksumRule {
+    Required,
+    Optional,
+}
+
+impl ChecksumRule {
+    /// Returns the rule for the option `--allow-no-checksum`.
+    pub const fn from_option(is_given: bool) -> Self {
+        if is_given { Self::Optional } else { Self::Required }
+    }
+}
+
 /// A backup whose database was read completely, without a fault.
 #[derive(Debug)]
 pub struct EtcdBackup {
@@ -32,24 +46,24 @@ pub struct EtcdBackup {
 impl EtcdBackup {
     /// Opens a snapshot, a database, a data directory or a pipe. A packed one takes space in the directory
     /// `scratch` until it is dropped.
-    pub fn open(path: &Path, scratch: &Path) -> Result<Self, BackupError> {
-        let (file, is_named_db) = unpack::open(path, scratch)?;
-        Self::verify(file, is_named_db)
+    pub fn open(path: &Path, scratch: &Path, rule: ChecksumRule) -> Result<Self, BackupError> {
+        Self::verify(unpack::open(path, scratch)?, rule)
     }
 
     /// Opens what [`Self::database`] has given. It has no checksum, so the caller compares the `digest`.
     pub fn open_database(path: &Path) -> Result<Self, BackupError> {
-        Self::verify(File::open(path)?, true)
+        Self::verify(File::open(path)?, ChecksumRule::Optional)
     }
 
-    fn verify(file: File, may_lack_checksum: bool) -> Result<Self, BackupError> {
+    fn verify(file: File, rule: ChecksumRule) -> Result<Self, BackupError> {
         let bolt = BoltFile::open(&file)?;
         let length = file.metadata()?.len();
         let (size, has_checksum) = match length % SECTOR {
             rest if rest == DIGEST_LENGTH as u64 => (length - rest, true),
-            0 if !bolt.begins_like_snapshot() => (length, false),
-            0 if has_bytes_at(&file, bolt.size(), length)? => (bolt.size(), true),
-            0 if may_lack_checksum => (length, false),
+            0 if bolt.begins_like_snapshot() && has_bytes_at(&file, bolt.size(), length)? => {
+                (bolt.size(), true)
+            }
+            0 if rule == ChecksumRule::Optional => (length, false),
             0 => return Err(BackupError::NoChecksum),
             _ => return Err(BackupError::Length(length)),
         };

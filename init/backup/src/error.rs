@@ -20,8 +20,8 @@ pub enum BackupError {
     #[error("it is corrupt: the SHA-256 checksum at its end does not match its database")]
     Checksum,
     #[error(
-        "it is a truncated snapshot: the SHA-256 checksum at its end is missing, so changed data would go unnoticed; \
-         if it is a copy of etcd's `member/snap/db`, or you accept that risk, rename it to `db`"
+        "it has no SHA-256 checksum at its end, so changed data would go unnoticed: it is a truncated snapshot, or a \
+         copy of etcd's `member/snap/db`; to restore it anyway, add --allow-no-checksum"
     )]
     NoChecksum,
     #[error("its database is corrupt: {0}")]

@@ -12,7 +12,7 @@ mod secrets;
 mod tests;
 mod unpack;
 
-pub use backup::{EtcdBackup, copy_with_checksum};
+pub use backup::{ChecksumRule, EtcdBackup, copy_with_checksum};
 pub use bucket::{Bucket, BucketError, SEALED_SUFFIX, StoredSnapshot, expired};
 pub use database::{
     AppliedEntry, BackupContents, REVISION_STEP, forget_cluster, raise_revision, read_applied,

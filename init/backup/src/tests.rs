@@ -32,13 +32,17 @@ fn database() -> Vec<u8> {
 }
 
 fn open(bytes: &[u8]) -> Result<EtcdBackup, BackupError> {
-    open_as("backup.db", bytes)
+    open_as("backup.db", bytes, crate::ChecksumRule::Optional)
 }
 
-fn open_as(name: &str, bytes: &[u8]) -> Result<EtcdBackup, BackupError> {
+fn open_strictly(name: &str, bytes: &[u8]) -> Result<EtcdBackup, BackupError> {
+    open_as(name, bytes, crate::ChecksumRule::Required)
+}
+
+fn open_as(name: &str, bytes: &[u8], rule: crate::ChecksumRule) -> Result<EtcdBackup, BackupError> {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(name), bytes).unwrap();
-    EtcdBackup::open(&directory.path().join(name), directory.path())
+    EtcdBackup::open(&directory.path().join(name), directory.path(), rule)
 }
 
 fn padded(bytes: &[u8]) -> Vec<u8> {
@@ -57,7 +61,7 @@ fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
 
 #[test]
 fn every_form_of_a_backup_has_the_same_contents() {
-    let (plain, bare) = (open(&snapshot()).unwrap(), open_as("db", &database()).unwrap());
+    let (plain, bare) = (open(&snapshot()).unwrap(), open(&database()).unwrap());
     assert_eq!((plain.has_checksum, bare.has_checksum, bare.digest), (true, false, plain.digest));
     let contents = plain.contents;
     assert_eq!((contents.revision, contents.keys, &*contents.etcd_version), (44, 41, "3.4.0"));
@@ -103,7 +107,7 @@ fn a_bad_backup_is_refused_with_its_cause() {
     }
 }
 
-/// The bug: both passed for a `db` file, with their changed value.
+/// The bug: under the name `db`, they passed with their changed value.
 #[test]
 fn a_damaged_snapshot_is_refused_also_if_it_is_cut_or_padded() {
     let mut damaged = snapshot();
@@ -111,23 +115,24 @@ fn a_damaged_snapshot_is_refused_also_if_it_is_cut_or_padded() {
     damaged[value + 5] ^= 1;
     let cut = &damaged[..damaged.len() - 32];
     for bytes in [cut.to_vec(), padded(cut), padded(&damaged)] {
-        for form in [tar(&[("etcd.snapshot", &bytes)]), bytes] {
-            let error = open(&form).unwrap_err();
+        for form in [tar(&[("member/snap/db", &bytes)]), bytes] {
+            let error = open_strictly("db", &form).unwrap_err();
             assert!(matches!(error, BackupError::NoChecksum | BackupError::Checksum), "{error}");
         }
     }
-    assert!(matches!(open_as("db", &padded(&damaged)), Err(BackupError::Checksum)));
+    assert!(matches!(open(&padded(&damaged)), Err(BackupError::Checksum)));
     let (intact, plain) = (open(&padded(&snapshot())).unwrap(), open(&snapshot()).unwrap());
     assert_eq!((intact.has_checksum, intact.digest), (true, plain.digest));
 }
 
 #[test]
-fn the_db_file_of_a_data_directory_is_accepted_under_any_name() {
+fn the_db_file_of_a_data_directory_is_accepted_only_on_request() {
     let mut real = Vec::new();
     let mut backup = open(&fs::read(sample("data-dir.tar.gz")).unwrap()).unwrap();
     backup.database().unwrap().read_to_end(&mut real).unwrap();
     for bytes in [&real, &padded(&real)] {
         assert_eq!(open(bytes).unwrap().contents, backup.contents);
+        assert!(matches!(open_strictly("db", bytes), Err(BackupError::NoChecksum)));
     }
     let copy = tempfile::NamedTempFile::new().unwrap();
     crate::copy_with_checksum(database().as_slice(), copy.as_file()).unwrap();
@@ -184,7 +189,7 @@ fn etcd_database() {
         for [high, low, value] in changes.as_chunks().0 {
             bytes[used[usize::from(u16::from_be_bytes([*high, *low])) % used.len()]] = *value;
         }
-        let mut backup = match open_as("db", &bytes) {
+        let mut backup = match open(&bytes) {
             Ok(backup) => backup,
             Err(error) => return refused(error),
         };

@@ -30,11 +30,10 @@ const UNSUPPORTED: [(&[u8], &str, &str); 7] = [
     (b"Salted__", "encrypted with OpenSSL", "openssl enc -d"),
 ];
 
-/// Opens the bbolt file at `path`, or unpacks it into `scratch`. Also returns whether it has the name of etcd's own file.
-pub(crate) fn open(path: &Path, scratch: &Path) -> Result<(File, bool), BackupError> {
+/// Opens the bbolt file at `path`, or unpacks it into `scratch`.
+pub(crate) fn open(path: &Path, scratch: &Path) -> Result<File, BackupError> {
     let mut file = File::open(path)?;
     let kind = file.metadata()?.file_type();
-    let mut is_named_db = kind.is_dir() || has_name_of_db(path);
     if kind.is_dir() {
         let found = IN_DIRECTORY.iter().map(|place| path.join(place)).find(|db| db.is_file());
         file = File::open(found.ok_or(BackupError::NoDatabase)?)?;
@@ -46,19 +45,15 @@ pub(crate) fn open(path: &Path, scratch: &Path) -> Result<(File, bool), BackupEr
         let start = first_bytes(&mut file)?;
         file.rewind()?;
         let unpacker = |format| Unpacker { format, scratch };
-        let mut entry = |(name, file): (String, File)| {
-            is_named_db = has_name_of_db(Path::new(&name));
-            file
-        };
         file = match start.as_slice() {
             [] => return Err(BackupError::Empty),
-            start if has_signature(start) => return Ok((file, is_named_db)),
+            start if has_signature(start) => return Ok(file),
             [0x1f, 0x8b, ..] => unpacker("gzip").copy(MultiGzDecoder::new(file))?,
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
                 unpacker("zstd").copy(zstd::Decoder::new(file)?)?
             }
-            [b'P', b'K', 3 | 5, ..] => entry(unpacker("zip").zip(file)?),
-            start if start.get(257..262) == Some(b"ustar") => entry(unpacker("tar").tar(file)?),
+            [b'P', b'K', 3 | 5, ..] => unpacker("zip").zip(file)?,
+            start if start.get(257..262) == Some(b"ustar") => unpacker("tar").tar(file)?,
             start => {
                 let known = UNSUPPORTED.into_iter().find(|(magic, ..)| start.starts_with(magic));
                 let (_, format, command) = known.ok_or(BackupError::Unknown)?;
@@ -67,10 +62,6 @@ pub(crate) fn open(path: &Path, scratch: &Path) -> Result<(File, bool), BackupEr
         };
     }
     Err(BackupError::Unknown)
-}
-
-fn has_name_of_db(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| ["db", "db.gz", "db.zst"].iter().any(|own| name == *own))
 }
 
 fn first_bytes(reader: &mut impl Read) -> io::Result<Vec<u8>> {
@@ -107,7 +98,7 @@ impl Unpacker<'_> {
         Err(self.unwritable(io::ErrorKind::FileTooLarge.into()))
     }
 
-    fn zip(&self, file: File) -> Result<(String, File), BackupError> {
+    fn zip(&self, file: File) -> Result<File, BackupError> {
         let mut archive = zip::ZipArchive::new(file).map_err(|e| self.damaged(e))?;
         let mut found = None;
         for index in 0..archive.len() {
@@ -115,17 +106,17 @@ impl Unpacker<'_> {
             let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
             self.consider(name, entry, &mut found)?;
         }
-        found.ok_or(BackupError::NoDatabase)
+        found.map(|(_, file)| file).ok_or(BackupError::NoDatabase)
     }
 
-    fn tar(&self, file: File) -> Result<(String, File), BackupError> {
+    fn tar(&self, file: File) -> Result<File, BackupError> {
         let mut found = None;
         for entry in tar::Archive::new(file).entries()? {
             let entry = entry.map_err(|e| self.damaged(e))?;
             let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             self.consider(name, entry, &mut found)?;
         }
-        found.ok_or(BackupError::NoDatabase)
+        found.map(|(_, file)| file).ok_or(BackupError::NoDatabase)
     }
 
     /// Copies an entry of an archive if it is a database, and refuses a second one.

@@ -62,7 +62,7 @@ fn persist_restore(state: &StateDir, record: &BirthRecord, operator_dir: &Path) 
     let given = match snapshot(record.epoch) {
         Some((_, bytes)) => {
             fs::write(&file, bytes)?;
-            Some(file.as_path())
+            Some((file.as_path(), restore::ChecksumRule::Required))
         }
         None => None,
     };

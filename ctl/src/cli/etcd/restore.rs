@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use muster_backup::{BackupError, EtcdBackup};
+use muster_backup::{BackupError, ChecksumRule, EtcdBackup};
 use muster_messages::operator::etcd_restore_reply::Phase;
 use muster_messages::operator::{self as wire, EtcdRestoreReply};
 use muster_poll::Poller;
@@ -61,6 +61,9 @@ pub(crate) struct Restore {
     /// Accept the backup of another cluster
     #[arg(long)]
     allow_foreign: bool,
+    /// Accept a backup without a checksum, such as etcd's `db` file or its data directory
+    #[arg(long)]
+    allow_no_checksum: bool,
     /// Return once the restore has begun
     #[arg(long)]
     no_wait: bool,
@@ -111,9 +114,10 @@ impl Restore {
         let copy =
             Box::pin(super::backup_source::fetch((path, self.identity.as_deref()), api, out))
                 .await?;
-        let mut backup =
-            EtcdBackup::open(copy.as_ref().map_or(path, |copy| copy.path()), &std::env::temp_dir())
-                .map_err(|cause| RestoreCommandError::Backup { file: file.clone(), cause })?;
+        let fetched = copy.as_ref().map_or(path, |copy| copy.path());
+        let rule = ChecksumRule::from_option(self.allow_no_checksum);
+        let mut backup = EtcdBackup::open(fetched, &std::env::temp_dir(), rule)
+            .map_err(|cause| RestoreCommandError::Backup { file: file.clone(), cause })?;
         let running = Some(status(api).await?).filter(|last| {
             last.phase() == Phase::Preparing && last.sha256 == backup.digest && !self.dry_run
         });

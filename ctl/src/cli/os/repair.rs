@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use muster_backup::EtcdBackup;
+use muster_backup::{ChecksumRule, EtcdBackup};
 use muster_os::disk_wipe::DiskWipe;
 use muster_os::maintenance::messages::{MaintenanceAction, Transfer};
 use muster_types::OperatorKey;
@@ -191,7 +191,7 @@ fn wipe_disk(
 /// A damaged file is kept: it may be all that is left.
 fn check_backup(file: &Path, is_snapshot: bool) -> Result<(), CommandFailure> {
     let opened = if is_snapshot {
-        EtcdBackup::open(file, &std::env::temp_dir())
+        EtcdBackup::open(file, &std::env::temp_dir(), ChecksumRule::Required)
     } else {
         EtcdBackup::open_database(file)
     };
