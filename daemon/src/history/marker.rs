@@ -27,6 +27,9 @@ pub(crate) struct WentBack {
     pub(super) time: String,
     /// The node gives up its Raft log too.
     pub(super) gives_up: bool,
+    /// Its member of etcd stays until etcd serves without it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keeps_etcd: bool,
     /// Its former Raft log is set aside.
     has_moved: bool,
 }
@@ -44,6 +47,11 @@ impl WentBack {
     /// Orders the next start to set all data aside. Blocks.
     pub(crate) fn order_giving_up(state_dir: &Path) -> Result<()> {
         Self { gives_up: true, ..Self::new(Timeline::default()) }.write(state_dir)
+    }
+
+    /// Orders the next start to set only Raft's store aside. Blocks.
+    pub(crate) fn order_giving_up_log(state_dir: &Path) -> Result<()> {
+        Self { gives_up: true, keeps_etcd: true, ..Self::new(Timeline::default()) }.write(state_dir)
     }
 
     /// Blocks.
@@ -64,9 +72,12 @@ impl WentBack {
             read => serde_json::from_slice(&read?).context("the file went-back is damaged")?,
         };
         if marker.gives_up && !marker.has_moved {
-            let etcd = set_aside::etcd(&state.etcd(), &marker.time)?;
+            if !marker.keeps_etcd {
+                let etcd = set_aside::etcd(&state.etcd(), &marker.time)?;
+                warn!(etcd = %etcd.display(), "this node's data of etcd are set aside");
+            }
             let raft = set_aside::raft(&state.raft(), &marker.time)?;
-            warn!(etcd = %etcd.display(), raft = %raft.display(), "this node's data are set aside");
+            warn!(raft = %raft.display(), "this node's data are set aside");
             marker.has_moved = true;
             marker.write(state.path())?;
         }

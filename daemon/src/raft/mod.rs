@@ -31,6 +31,7 @@ mod receive;
 mod retry;
 mod rollback;
 mod scrub;
+mod snapshot_gate;
 mod standing;
 mod start;
 mod takeover;

@@ -11,7 +11,7 @@ use muster_state::ClusterState;
 use muster_transport::endpoint::{Endpoint, NodeChannel};
 use muster_types::error::chain;
 use muster_types::wire::MAX_MESSAGE;
-use muster_types::{FeatureLevel, NodeId, UnixMillis};
+use muster_types::{FeatureLevel, LogIndex, NodeId, UnixMillis};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -32,6 +32,7 @@ use super::codec::{
 use super::latency::GroupLatency;
 use super::quorum_watch::Leadership;
 use super::rollback::EntryContent;
+use super::snapshot_gate;
 use super::timing::{BULK_BYTES, RPC_TIMEOUT, transfer_time};
 use super::types::is_keep_alive;
 use super::types::{LogReader, LogStore, RaftSnapshot, TypeConfig};
@@ -329,6 +330,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let mut cancel = Box::pin(cancel);
+        let index = LogIndex(snapshot.meta.last_log_id.map_or(0, |id| id.index));
+        let nodes = (vote.leader_id().node_id, self.target);
+        let follows = |peer: &NodeId| self.unreachable_peers.get(peer).is_none();
+        tokio::select! {
+            biased;
+            closed = &mut cancel => return Err(StreamingError::Closed(closed)),
+            () = snapshot_gate::wait(&self.log_watch.state, nodes, index, follows) => {}
+        }
         let SnapshotBody { feature_level, state: body } = snapshot.snapshot;
         let header = encode(&SnapshotHeader { vote, meta: snapshot.meta, feature_level });
         let limit = option.hard_ttl() + transfer_time(body.len());

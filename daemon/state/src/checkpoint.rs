@@ -57,6 +57,15 @@ impl Checkpoints {
     }
 }
 
+/// What the other members' reports say about a replica's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateConfirmation {
+    Confirmed,
+    Contradicted,
+    /// No other member has compared it yet.
+    Open,
+}
+
 impl ClusterState {
     /// The digest of everything that `apply` decides with. Two versions at the same feature level
     /// compute the same one, so the audit log and the kept results are not part of it: their sentences may differ.
@@ -89,6 +98,37 @@ impl ClusterState {
     /// The members whose state differs from that of a majority, with the index at which it did.
     pub fn diverged(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
         self.checkpoints.diverged.iter().map(|(node, index)| (node, *index))
+    }
+
+    /// Returns the index at which `me` has diverged, if a majority also contradicts this replica. A node that has
+    /// computed its state again, or has taken another's, may be right by now.
+    pub fn own_divergence(&self, me: &NodeId) -> Option<LogIndex> {
+        let index = *self.checkpoints.diverged.get(me)?;
+        let others = self.checkpoints.reported.keys().filter(|node| *node != me);
+        let contradicting = others.filter(|node| self.agrees_with(node) == Some(false));
+        (contradicting.count() > self.control_plane_ids().len() / 2).then_some(index)
+    }
+
+    /// The members whose reports count for a snapshot that `sender` has for `receiver`.
+    pub fn snapshot_witnesses(&self, sender: &NodeId, receiver: &NodeId) -> Vec<NodeId> {
+        let Checkpoints { reported, diverged, .. } = &self.checkpoints;
+        let others = reported.keys().filter(|node| *node != sender && *node != receiver);
+        others.filter(|node| !diverged.contains_key(*node)).copied().collect()
+    }
+
+    /// Tells whether these members have confirmed this replica's state up to `index`.
+    pub fn confirmation(&self, index: LogIndex, witnesses: &[NodeId]) -> StateConfirmation {
+        let count = |agrees: bool| {
+            witnesses.iter().filter(|node| self.agrees_with(node) == Some(agrees)).count()
+        };
+        let is_covered = self.checkpoints.own.is_some_and(|own| own.index >= index);
+        if count(false) > count(true) {
+            StateConfirmation::Contradicted
+        } else if is_covered && count(true) > 0 {
+            StateConfirmation::Confirmed
+        } else {
+            StateConfirmation::Open
+        }
     }
 
     /// Members whose states differ at the same index while no majority agrees; otherwise empty.

@@ -132,24 +132,46 @@ async fn a_node_whose_state_differs_from_the_others_stops() -> Test {
     corrupt_state(&lab, 2).await?;
     lab.restart(2).await;
     let mut others = [compare(&lab, 0), compare(&lab, 1)];
-    let (mut tasks, mut fatal) = compare(&lab, 2);
+    let (_tasks, mut fatal) = compare(&lab, 2);
     lab.group(0).propose(Command::Checkpoint).await?.into_result()?;
     let stopped = fatal_message(&mut fatal).await;
     assert!(stopped.contains("differs from that of the other control-plane nodes"), "{stopped}");
-    assert!(stopped.contains("musterctl node remove"), "they run the same version: {stopped}");
+    assert!(stopped.contains("start musterd again"), "they run the same version: {stopped}");
     let state = lab.group(0).catch_up().await?;
     assert_eq!(state.diverged().map(|(node, _)| *node).collect::<Vec<_>>(), [lab.id(2)]);
-
-    // It may have been repaired, so only a new comparison counts. The node asks for one.
-    tasks.shutdown().await;
-    lab.kill(2);
-    lab.restart(2).await;
-    (tasks, fatal) = compare(&lab, 2);
-    lab.group(2).catch_up().await?;
-    lab.group(2).propose(lab.numbered_write(61)).await?.into_result()?;
-    assert!(fatal.try_recv().is_err(), "stopped by the comparison before its start");
-    tasks.spawn(checkpoint::propose(lab.group(2), CancellationToken::new()));
-    fatal_message(&mut fatal).await;
     assert!(others.iter_mut().all(|(_, fatal)| fatal.try_recv().is_err()));
+    Ok(())
+}
+
+/// The bug: the two then outvoted the sound node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_takes_the_snapshot_of_a_leader_whose_state_differs() -> Test {
+    let mut lab = Lab::founded(LabOptions { snapshot_every: 50, ..LabOptions::default() }).await;
+    let (mut sound, _fatal) = compare(&lab, 1);
+    sound.spawn(checkpoint::propose(lab.group(1), CancellationToken::new()));
+    lab.group(1).propose(Command::Checkpoint).await?.into_result()?;
+    lab.kill(2);
+    for number in 0..60 {
+        lab.group(0).propose(lab.numbered_write(number)).await?.into_result()?;
+    }
+    for at in 0..2 {
+        until("a shorter log", async || lab.group(at).metrics().borrow_watched().purged).await;
+    }
+    lab.kill(0);
+    corrupt_state(&lab, 0).await?;
+    lab.restart(0).await;
+    while lab.leader_among(&[0, 1]).await != 0 {
+        lab.group(1).hand_over().await;
+    }
+    let mut wrong = JoinSet::new();
+    wrong.spawn(checkpoint::propose(lab.group(0), CancellationToken::new()));
+    lab.restart(2).await;
+    let is_disputed = || lab.group(0).state().agrees_with(&lab.id(1)) == Some(false);
+    until("the dispute", async || is_disputed().then_some(())).await;
+
+    lab.group(0).hand_over().await;
+    let caught_up = async || lab.number(&lab.group(2).state()).filter(|number| *number == 59);
+    until("the snapshot of the sound node", caught_up).await;
+    lab.assert_equal(&[1, 2]).await;
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod damaged_files;
 mod damaged_while_running;
 mod disk_faults;
+mod diverged_state;
 mod old_states;
 mod power_cut_cluster;
 mod power_cut_files;

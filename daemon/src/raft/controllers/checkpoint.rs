@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId};
+use openraft::rt::WatchReceiver as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,13 +27,13 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Proposes checkpoints until `stop`: one after the start, as a difference is most likely after an upgrade
-/// or a repair; then regularly while this node leads.
+/// or a repair; then regularly while this node leads, and after each of its snapshots.
 pub async fn propose(group: RaftGroup, stop: CancellationToken) {
     let mut last: Option<Instant> = None;
     while stop.run_until_cancelled(next_tick(POLL_INTERVAL)).await.is_some() {
         let is_due =
             last.is_none_or(|last| group.is_leader() && last.elapsed() >= CHECKPOINT_INTERVAL);
-        if !is_due {
+        if !is_due && !has_unchecked_snapshot(&group) {
             continue;
         }
         match stop.run_until_cancelled(propose_one(&group)).await {
@@ -46,25 +47,28 @@ pub async fn propose(group: RaftGroup, stop: CancellationToken) {
 /// Proposes a checkpoint if it could show something new. Returns false if there is no cluster yet.
 async fn propose_one(group: &RaftGroup) -> Result<bool, GroupError> {
     let state = group.catch_up().await?;
-    if state.needs_checkpoint() {
+    if state.needs_checkpoint() || has_unchecked_snapshot(group) {
         group.propose(Command::Checkpoint).await?;
     }
     Ok(state.birth().is_some())
 }
 
-/// Stops the node if a majority contradicts its state. Ignores the checkpoints that it applied before its
-/// start: another version may have done that, or the state may have been repaired.
+/// Returns true on a leader whose snapshot is newer than the last checkpoint. No node gets that snapshot yet.
+fn has_unchecked_snapshot(group: &RaftGroup) -> bool {
+    let snapshot = group.metrics().borrow_watched().snapshot;
+    let checked = group.state().checkpoint().map(|checkpoint| checkpoint.index.0);
+    group.is_leader() && snapshot.map(|id| id.index) > checked
+}
+
+/// Stops the node if a majority contradicts its state.
 pub async fn watch(
     group: RaftGroup,
     fatal_sender: mpsc::Sender<FatalError>,
     stop: CancellationToken,
 ) {
-    let (me, start) = (group.me(), group.index_at_start());
+    let me = group.me();
     let mut states = group.watch_state();
-    let find = |state: &ClusterState| {
-        let mut diverged = state.diverged();
-        diverged.find(|(node, index)| **node == me && *index > start).map(|(_, index)| index)
-    };
+    let find = |state: &ClusterState| state.own_divergence(&me);
     let diverged = async {
         let state = states.wait_for(|state| find(state).is_some()).await.ok()?;
         find(&state).map(|index| diverged_message(&state, &me, index))
@@ -91,18 +95,14 @@ pub async fn log_agreement(group: RaftGroup, stop: CancellationToken) {
     stop.cancelled().await;
 }
 
-/// The reason to stop, with the next step. Another version may be the cause, so the node's data are given
-/// up only if all run the same one.
+/// The reason to stop, with the next step. A version that is the cause would diverge again.
 fn diverged_message(state: &ClusterState, me: &NodeId, index: LogIndex) -> String {
     let others = state.members().filter(|member| member.is_control_plane() && member.id != *me);
     let versions: BTreeSet<_> = others.map(|member| member.version.as_str()).collect();
     let remedy = if versions.iter().all(|version| *version == VERSION) {
-        format!(
-            "the cause is a defect, bad memory, or disks that were restored to an earlier state; this node may \
-             have the newer data: copy its state directory first; only to give those data up, run \
-             `musterctl node remove {}` and let it join again",
-            state.name_or_id(me)
-        )
+        "the cause is a defect or bad memory; test the machine's memory, and start musterd again: it then sets a \
+         wrong state aside, and copies that of the others"
+            .to_owned()
     } else {
         let versions: Vec<_> = versions.into_iter().collect();
         format!(

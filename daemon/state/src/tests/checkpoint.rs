@@ -1,7 +1,7 @@
 use muster_types::LogIndex;
 
 use super::*;
-use crate::{ClusterState, StateCheckpoint};
+use crate::{ClusterState, StateCheckpoint, StateConfirmation};
 
 /// The replicas of the founders, which apply the same commands.
 struct Replicas(Vec<TestReplica>);
@@ -63,6 +63,31 @@ fn a_replica_that_a_majority_contradicts_has_diverged_until_it_agrees_again() {
     replicas.0[2].state = replicas.0[0].state.clone();
     replicas.0[2].index = replicas.0[0].index;
     assert_eq!(replicas.compare().diverged().count(), 0);
+}
+
+#[test]
+fn only_the_replica_that_is_still_wrong_must_be_given_up() {
+    let mut replicas = Replicas::new(3);
+    diverge(&mut replicas.0[2]);
+    replicas.compare();
+    let [sound, _, wrong] = &replicas.0[..] else { unreachable!() };
+    assert!(wrong.state.own_divergence(&id(3)).is_some());
+    assert_eq!(sound.state.own_divergence(&id(1)), None);
+    assert_eq!(sound.state.own_divergence(&id(3)), None, "it has taken the state of another");
+}
+
+#[test]
+fn a_snapshot_needs_a_later_checkpoint_that_another_member_confirms() {
+    let mut replicas = Replicas::new(3);
+    let confirmation = |state: &ClusterState, index| {
+        state.confirmation(index, &state.snapshot_witnesses(&id(1), &id(3)))
+    };
+    let state = replicas.compare();
+    let index = state.checkpoint().unwrap().index;
+    assert_eq!(confirmation(state, index), StateConfirmation::Confirmed);
+    assert_eq!(confirmation(state, LogIndex(index.0 + 1)), StateConfirmation::Open);
+    diverge(&mut replicas.0[0]);
+    assert_eq!(confirmation(replicas.compare(), index), StateConfirmation::Contradicted);
 }
 
 /// Neither of two can tell which one is right, so none stops.
