@@ -50,7 +50,7 @@ pub(crate) struct Health {
     /// Let every warning fail, also that of the failure tolerance
     #[arg(long)]
     strict: bool,
-    /// Compare the data of etcd's members also above 256 MiB. Each member pauses while it is hashed
+    /// Compare the present data of a large etcd, not those of its last compaction. Each member pauses meanwhile
     #[arg(long, conflicts_with = "interval")]
     compare_etcd: bool,
     /// Also list the checks that have no finding

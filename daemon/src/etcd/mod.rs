@@ -7,7 +7,7 @@ mod learner;
 pub(crate) mod live_restore;
 pub(crate) mod member_status;
 pub mod membership;
-pub mod outlier;
+pub(crate) mod outlier;
 pub mod peers;
 pub mod restore;
 pub mod saved_snapshots;

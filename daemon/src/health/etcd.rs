@@ -139,16 +139,6 @@ pub(super) fn data(inputs: &HealthInputs) -> RuleOutcome {
     inputs.probes.data.judge(|comparison| match comparison {
         DataComparison::Different(one) => found([Finding::on(&one.member, one.text.clone())]),
         DataComparison::Equal { age } if *age >= NOTABLE_AGE => RuleOutcome::Held(*age),
-        DataComparison::TooLarge { size, limit } => {
-            let text = format!(
-                "etcd has {} MiB in use; above {} MiB its members are compared only on request, because each \
-                 pauses meanwhile",
-                size >> 20,
-                limit >> 20
-            );
-            let finding = Finding::from(text).with_next("health --compare-etcd --timeout 5m");
-            RuleOutcome::BeyondLimit(finding)
-        }
         DataComparison::MixedVersions => {
             let text = "the hashes of different versions of etcd cannot be compared".to_owned();
             RuleOutcome::BeyondLimit(Finding::from(text).with_next("etcd status"))

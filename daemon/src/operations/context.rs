@@ -71,7 +71,7 @@ pub(crate) struct Operations {
     pub(crate) deferred_audit: DeferredAudit,
     pub(super) local_calls: Arc<dyn LocalCalls>,
     pub(super) etcd_clients: Mutex<EtcdClients>,
-    pub(super) etcd_comparison: EtcdDataComparison,
+    pub(super) etcd_comparison: Arc<EtcdDataComparison>,
     liveness: watch::Receiver<LivenessView>,
 }
 
@@ -80,6 +80,7 @@ impl Operations {
         group: RaftGroup,
         participant: Arc<Participant>,
         local_calls: Arc<dyn LocalCalls>,
+        etcd_comparison: Arc<EtcdDataComparison>,
         liveness: watch::Receiver<LivenessView>,
     ) -> Self {
         Self {
@@ -89,7 +90,7 @@ impl Operations {
             participant,
             local_calls,
             etcd_clients: Mutex::default(),
-            etcd_comparison: EtcdDataComparison::default(),
+            etcd_comparison,
             liveness,
         }
     }

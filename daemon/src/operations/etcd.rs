@@ -1,6 +1,7 @@
 //! Clients of etcd's members, and queries of their state.
 
 use crate::etcd::alarms;
+use crate::etcd::comparison::{DataComparison, EtcdHashing};
 use crate::etcd::member_status::own_status;
 use crate::operation_error::OperationError;
 use crate::operations::context::{Caller, Operations};
@@ -23,7 +24,7 @@ use tokio::time::timeout;
 /// Time for which `health` waits for a comparison of the data. A later call gets the result of a longer one.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same if an operator has asked for a comparison at any size.
+/// The same if an operator has asked for a hash of all data.
 const LARGE_COMPARISON_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl Operations {
@@ -70,8 +71,8 @@ impl Operations {
         caller: &Caller,
         state: &ClusterState,
         members: &[wire::EtcdMemberStatus],
-        any_size: bool,
-    ) -> crate::etcd::comparison::DataComparison {
+        hashing: EtcdHashing,
+    ) -> DataComparison {
         let mut voters = BTreeMap::new();
         let mut answering = BTreeMap::new();
         for (node, record) in state.etcd().nodes() {
@@ -82,8 +83,11 @@ impl Operations {
             }
             voters.insert(member_id, name);
         }
-        let limit = if any_size { LARGE_COMPARISON_TIMEOUT } else { COMPARISON_TIMEOUT };
-        self.etcd_comparison.result(&voters, answering, any_size, caller.shorten(limit)).await
+        let limit = match hashing {
+            EtcdHashing::Cheapest => COMPARISON_TIMEOUT,
+            EtcdHashing::Whole => LARGE_COMPARISON_TIMEOUT,
+        };
+        self.etcd_comparison.result(&voters, answering, hashing, caller.shorten(limit)).await
     }
 
     async fn one_list(

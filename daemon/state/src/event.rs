@@ -49,6 +49,8 @@ pub enum ObservedEvent {
     },
     /// It has data that the leader's history lacks.
     NewerData,
+    /// It has stopped its member of etcd, whose data differ from those of a majority.
+    EtcdDiffered,
 }
 
 impl ObservedEvent {
@@ -82,6 +84,7 @@ impl ObservedEvent {
             Self::ConfigDrift { path } => ("config-drift", path, ""),
             Self::Healing { report } => ("healing", report, ""),
             Self::NewerData => ("newer-data", "", ""),
+            Self::EtcdDiffered => ("etcd-differed", "", ""),
             Self::Maintenance { request } => ("os-maintenance", request, ""),
             Self::PodsWithdrawn { pods } => ("pods-withdrawn", pods, ""),
             Self::PodsRestored { pods } => ("pods-restored", pods, ""),

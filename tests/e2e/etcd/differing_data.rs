@@ -1,62 +1,85 @@
 //! A member of etcd whose data differ from the others', and the CORRUPT alarm.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
-const VALUE: &str = "a value that occurs once";
+use crate::restore::kept_on;
 
-/// Flips a bit of [`VALUE`] in the database of a stopped node. The database has no checksum of it.
-fn flip_a_bit(cluster: &LabCluster, node: &str) -> Result<()> {
-    let generations = fs::read_dir(cluster.node(node).host.dir().join("state/etcd"))?;
-    let mut databases = generations.flatten().map(|entry| entry.path().join("member/snap/db"));
-    let path = databases.find(|path| path.exists()).context("no database")?;
-    let mut bytes = fs::read(&path)?;
-    let places: Vec<_> =
-        (0..bytes.len()).filter(|at| bytes[*at..].starts_with(VALUE.as_bytes())).collect();
-    ensure!(!places.is_empty(), "{} lacks the value", path.display());
-    for at in places {
-        bytes[at] ^= 2;
-    }
-    Ok(fs::write(path, bytes)?)
+pub(super) const VALUE: &str = "a value that occurs once";
+const ALL: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
+
+/// Flips a bit of [`VALUE`] in a node's database, which has no checksum of it. A running etcd has mapped the file.
+pub(super) fn flip_a_bit(cluster: &LabCluster, node: &str) -> Result<()> {
+    eventually("the value in the database", || {
+        let script = format!("cd etcd/g*/member/snap; pwd; grep -abo '{VALUE}' db");
+        let found = cluster.in_state(node, &script)?;
+        let (directory, places) = found.split_once('\n').context("no place")?;
+        let database = fs::File::options().write(true).open(format!("{directory}/db"))?;
+        for place in places.lines().filter_map(|line| line.split(':').next()) {
+            database.write_all_at(b"c", place.parse()?)?;
+        }
+        Ok(())
+    })
 }
 
-/// The bug: one member served another value than the others, and the cluster was called healthy.
+pub(super) fn set_aside(cluster: &LabCluster, node: &str) -> PathBuf {
+    cluster.node(node).host.dir().join("state/etcd/set-aside")
+}
+
+/// Waits until only this node's data are set aside, and all members have the right value. Asks no `health`, which
+/// would compare them.
+fn until_replaced(cluster: &LabCluster, wrong: &str) -> Result<()> {
+    eventually("the replacement", || {
+        ensure!(set_aside(cluster, wrong).join("member/snap/db").exists(), "nothing is set aside");
+        for name in ALL {
+            ensure!(kept_on(cluster, name)? == VALUE, "{name} has a wrong value");
+        }
+        cluster.etcd_put("served", "again")
+    })?;
+    ensure!(ALL.iter().all(|name| set_aside(cluster, name).exists() == (*name == wrong)));
+    cluster.until_complete()?;
+    cluster.until_healthy()
+}
+
+/// etcd's check at a start takes the members to ask from its last Raft snapshot. A restore makes one, as do 10,000 writes.
+fn with_start_check(cluster: &mut LabCluster) -> Result<()> {
+    cluster.start_all()?;
+    cluster.until_healthy()?;
+    let file = cluster.operator.dir().join("backup.db").display().to_string();
+    cluster.ctl(&["etcd", "snapshot", &file])?.success()?;
+    cluster.ctl(&["etcd", "restore", &file, "--yes"])?.success()?;
+    cluster.until_complete()?;
+    cluster.etcd_put("kept", VALUE)
+}
+
+/// The bug: the member served its wrong value for up to an hour, and then all API servers stopped.
 #[test]
-fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
+fn a_running_member_with_a_flipped_bit_is_replaced_once_and_then_stays_stopped() {
     scenario("etcd-differs", |lab| {
-        let mut cluster =
-            LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-2", "cp-3"]))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&ALL))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
+        cluster.until_complete()?;
         // etcd 3.5 keeps the hash of a compaction until its restart, which once hid the difference.
-        let put = cluster.etcdctl(&["put", "key", VALUE, "-w", "json"])?.json()?;
+        let put = cluster.etcdctl(&["put", "kept", VALUE, "-w", "json"])?.json()?;
         let revision = put["header"]["revision"].to_string();
         cluster.etcdctl(&["compact", "--physical", &revision])?.success()?;
-        let address = cluster.node("cp-2").host.address();
-        let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");
-        ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "cp-2 lacks the value");
-        cluster.stop("cp-2")?;
         flip_a_bit(&cluster, "cp-2")?;
-        cluster.start("cp-2")?;
-        eventually("the finding", || {
-            let health = cluster.ctl_at("cp-2", &["health"])?;
-            let is_named = health.out.contains("cp-2 differ from those of cp-1 and cp-3");
-            ensure!(is_named && health.code == Some(3), "{health:?}");
-            Ok(())
-        })?;
-        cluster.etcd_put("served", "still")?;
+        until_replaced(&cluster, "cp-2")?;
+        cluster.until_shown("events", "etcd-differed")?;
 
+        flip_a_bit(&cluster, "cp-2")?;
+        cluster.until_shown("health", "for the second time in a day")?;
         cluster.stop("cp-2")?;
-        for step in muster_tests::documented_steps::commands_under("A node's files are damaged")? {
-            cluster.run_documented_step(&step, "cp-2").with_context(|| step.clone())?;
-        }
-        cluster.until_complete()?;
-        cluster.until_shown("health --verbose", "etcd's members have the same data")?;
-        cluster.until_healthy()?;
-        ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "the value is wrong");
-        Ok(())
+        cluster.start("cp-2")?;
+        cluster.until_shown("status -n cp-2 -o json", "differ from those of the other members")?;
+        ensure!(kept_on(&cluster, "cp-2").is_err(), "cp-2 serves");
+        cluster.etcd_put("served", "still")?;
+        fs::remove_dir_all(set_aside(&cluster, "cp-2"))?;
+        until_replaced(&cluster, "cp-2")
     });
 }
 
@@ -64,14 +87,10 @@ fn a_flipped_bit_in_etcd_is_named_and_the_documented_steps_repair_it() {
 #[test]
 fn under_an_alarm_the_one_member_that_differs_is_set_aside_and_replaced() {
     scenario("etcd-outlier", |lab| {
-        let mut cluster =
-            LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&["cp-1", "cp-2", "cp-3"]))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).newer_etcd(&ALL))?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        cluster.etcd_put("key", VALUE)?;
-        let kept =
-            |name: &str| cluster.node(name).host.dir().join("state/etcd/set-aside/member/snap/db");
-        let kept = ["cp-1", "cp-2", "cp-3"].map(kept);
+        cluster.etcd_put("kept", VALUE)?;
 
         // An alarm without a difference is left to the operator.
         cluster.raise_etcd_alarm("cp-2", "CORRUPT")?;
@@ -81,42 +100,66 @@ fn under_an_alarm_the_one_member_that_differs_is_set_aside_and_replaced() {
         ensure!(doubted.code == Some(3) && file.exists(), "{doubted:?}");
         cluster.run("etcd alarms --disarm-corrupt cp-2")?.success()?;
 
-        cluster.stop("cp-2")?;
-        flip_a_bit(&cluster, "cp-2")?;
-        cluster.start("cp-2")?;
-        cluster.until_shown("health", "cp-2 differ from those of cp-1 and cp-3")?;
         // etcd names the member that differs from its leader, which may be a sound one.
         cluster.raise_etcd_alarm("cp-3", "CORRUPT")?;
-        eventually("a write", || cluster.etcd_put("served", "again"))?;
-        cluster.until_healthy()?;
-        ensure!(kept.each_ref().map(|path| path.exists()) == [false, true, false]);
-        let address = cluster.node("cp-2").host.address();
-        let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");
-        ensure!(cluster.etcdctl_shell(&read)?.success()?.contains(VALUE), "the value is wrong");
-        Ok(())
+        flip_a_bit(&cluster, "cp-2")?;
+        until_replaced(&cluster, "cp-2")
     });
 }
 
 #[test]
-fn a_member_that_starts_with_other_data_serves_nothing() {
-    scenario("etcd-start-check", |lab| {
+fn two_members_that_differ_take_no_write_and_neither_is_given_up() {
+    scenario("etcd-undecided", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
-        cluster.until_healthy()?;
-        // etcd takes the members to ask from its last Raft snapshot. A restore makes one, as do 10,000 writes.
-        let file = lab.dir().join("backup.db").display().to_string();
-        cluster.ctl(&["etcd", "snapshot", &file])?.success()?;
-        cluster.ctl(&["etcd", "restore", &file, "--yes"])?.success()?;
-        cluster.etcd_put("key", VALUE)?;
-        let address = cluster.node("cp-2").host.address();
-        let read = format!("ETCDCTL_ENDPOINTS=https://{address}:2379 etcdctl get key");
-        eventually("the value on cp-2", || cluster.etcdctl_shell(&read)?.success())?;
+        cluster.until_complete()?;
+        cluster.etcd_put("kept", VALUE)?;
+        cluster.stop("cp-3")?;
+        flip_a_bit(&cluster, "cp-2")?;
+        eventually("the alarm", || {
+            let put = cluster.etcdctl(&["put", "served", "still"])?;
+            ensure!(put.err.contains("corrupt cluster"), "{put:?}");
+            Ok(())
+        })?;
+        ensure!(ALL.iter().all(|name| !set_aside(&cluster, name).exists()));
+        cluster.start("cp-3")?;
+        until_replaced(&cluster, "cp-2")
+    });
+}
+
+/// The bug: it failed its check again and again, and nothing replaced it.
+#[test]
+fn a_member_that_starts_with_other_data_serves_nothing_and_is_replaced() {
+    scenario("etcd-start-check", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        with_start_check(&mut cluster)?;
+        eventually("the value on cp-2", || {
+            ensure!(kept_on(&cluster, "cp-2")? == VALUE);
+            Ok(())
+        })?;
         cluster.stop("cp-2")?;
         flip_a_bit(&cluster, "cp-2")?;
         cluster.start("cp-2")?;
-        cluster.until_shown("status -n cp-2 -o json", "found data inconsistency with peers")?;
-        ensure!(cluster.etcdctl_shell(&read)?.code != Some(0), "cp-2 serves");
-        ensure!(cluster.etcd_get("key")? == VALUE);
-        Ok(())
+        let first_answer = eventually("an answer of cp-2", || kept_on(&cluster, "cp-2"))?;
+        ensure!(first_answer == VALUE, "cp-2 has served {first_answer:?}");
+        until_replaced(&cluster, "cp-2")
+    });
+}
+
+/// The bug: the sound member could not start, and the wrong one served.
+#[test]
+fn a_sound_member_starts_beside_a_wrong_one() {
+    scenario("etcd-start-sound", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        with_start_check(&mut cluster)?;
+        eventually("the value on cp-1", || {
+            ensure!(kept_on(&cluster, "cp-1")? == VALUE);
+            Ok(())
+        })?;
+        cluster.stop("cp-1")?;
+        flip_a_bit(&cluster, "cp-2")?;
+        cluster.start("cp-1")?;
+        until_replaced(&cluster, "cp-2")?;
+        cluster.until_shown("logs etcd -n cp-1 --tail 5000", "found data inconsistency with peers")
     });
 }

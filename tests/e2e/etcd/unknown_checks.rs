@@ -46,25 +46,3 @@ fn a_dead_node_removes_no_check_and_passes_none_that_needs_its_answer() {
         cluster.until_healthy()
     });
 }
-
-/// The bug: above 256 MiB the check of etcd's data was left out, and the cluster was called healthy.
-#[test]
-fn a_large_etcd_is_unknown_until_the_hinted_command_compares_it() {
-    scenario("unknown-large-etcd", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
-        cluster.start_all()?;
-        cluster.until_healthy()?;
-        let fill = "for key in $(seq 190); do head -c 1450000 /dev/zero | tr '\\0' x | \
-                    etcdctl --command-timeout 60s put large/$key >/dev/null || exit 1; done";
-        cluster.etcdctl_shell(fill)?.success()?;
-        let next = eventually("the limit of the comparison", || {
-            let (code, checks) = health(&cluster, "health")?;
-            let check = checks.get("etcd-data").context("etcd-data is left out")?;
-            ensure!(code == Some(0) && check["result"] == "unknown", "{checks:?}");
-            Ok(check["next"].as_str().context("no next command")?.replace("musterctl ", ""))
-        })?;
-        let (code, checks) = health(&cluster, &next)?;
-        ensure!(code == Some(0) && checks["etcd-data"]["result"] == "ok", "{checks:?}");
-        Ok(())
-    });
-}

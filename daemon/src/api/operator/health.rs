@@ -1,7 +1,7 @@
 //! The operator call that evaluates the conditions of a healthy cluster.
 
 use super::context::{CallContext, OperatorContext};
-use crate::operations::health::EtcdHashing;
+use crate::etcd::comparison::EtcdHashing;
 use crate::process::clock::cluster_now;
 use muster_messages::{OperatorMethod, operator as wire};
 use tonic::Status;
@@ -14,7 +14,7 @@ impl OperatorContext {
     ) -> Result<wire::HealthReply, Status> {
         if !request.compare_large_etcd {
             return Ok(
-                Box::pin(self.operations.evaluate_health(caller, EtcdHashing::IfSmall)).await
+                Box::pin(self.operations.evaluate_health(caller, EtcdHashing::Cheapest)).await
             );
         }
         let state = self.group.state();
@@ -25,6 +25,6 @@ impl OperatorContext {
                  ask an admin",
             ));
         }
-        Ok(Box::pin(self.operations.evaluate_health(caller, EtcdHashing::AnySize)).await)
+        Ok(Box::pin(self.operations.evaluate_health(caller, EtcdHashing::Whole)).await)
     }
 }

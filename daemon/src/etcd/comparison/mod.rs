@@ -1,24 +1,22 @@
 //! Comparison of the data of etcd's members, for `health` and for the replacement of a member. See
 //! `docs/decisions/0013-etcd-data-comparison.md`.
 
+mod hashing;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::join_all;
 use muster_types::etcd::EtcdMemberId;
-use muster_units::units::etcd::client::{MemberClient, MemberStatus};
+use muster_units::units::etcd::client::MemberClient;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use self::verdict::{DataDifference, DataVerdict, MemberSample};
-
-/// Size in use, in bytes, above which nothing is hashed unless an operator asks for it. A member serves no read and
-/// applies no write meanwhile.
-const MAX_SIZE: u64 = 256 << 20;
+pub(crate) use self::hashing::hash_present_data;
+pub(crate) use self::verdict::Members;
+use self::verdict::{DataDifference, DataVerdict};
 
 /// Time until the next comparison, as a multiple of the time that the hashes took.
 const PAUSE_FACTOR: u32 = 100;
@@ -32,14 +30,18 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
 /// Age up to which equal hashes count while no later comparison has a result: the longest pause, and some attempts.
 const MAX_AGE: Duration = Duration::from_mins(12);
 
-/// Attempts of one comparison, and the time of hashing after which no further one begins. A write or a compaction
-/// between two hashes can spoil an attempt.
-const ATTEMPTS: usize = 3;
-const ATTEMPTS_BUDGET: Duration = Duration::from_secs(2);
+/// Time after which Kubernetes has compacted again.
+const COMPACTION_INTERVAL: Duration = Duration::from_mins(6);
 
-/// Delay before a difference is confirmed. etcd reads a status in several steps, and a compaction that leaves no key
-/// changes the hash while it runs.
-const CONFIRMATION_DELAY: Duration = Duration::from_millis(300);
+/// How the members are compared.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum EtcdHashing {
+    /// A large database is compared at its last compaction, if that is recent.
+    #[default]
+    Cheapest,
+    /// The present data are hashed at any size.
+    Whole,
+}
 
 /// What is known about the data of the voters.
 #[derive(Debug, Clone)]
@@ -48,11 +50,6 @@ pub(crate) enum DataComparison {
     /// All were equal, this long ago.
     Equal {
         age: Duration,
-    },
-    /// A member has `size` bytes in use, which is above the `limit`.
-    TooLarge {
-        size: u64,
-        limit: u64,
     },
     MixedVersions,
     /// Not all were compared, for this reason.
@@ -74,20 +71,24 @@ struct Progress {
     /// The members that the last comparison has asked.
     asked: BTreeSet<EtcdMemberId>,
     verdict: DataVerdict,
-    /// The reason why the last comparison could not succeed with these members.
-    obstacle: Option<DataComparison>,
+    has_mixed_versions: bool,
+    /// How the last comparison was made.
+    hashing: EtcdHashing,
+    /// The last compaction of a large database at that time.
+    compaction: Option<i64>,
+    /// The time at which a comparison has last found a new one.
+    compacted_at: Option<Instant>,
     /// The voters at the last comparison that has found all of them equal, and its end.
     last_equal: Option<(BTreeSet<EtcdMemberId>, Instant)>,
 }
 
 impl Progress {
     /// A member that has joined or returned does not wait for the end of the pause.
-    fn is_due(&self, answering: &BTreeSet<EtcdMemberId>, any_size: bool) -> bool {
-        let was_too_large = matches!(self.obstacle, Some(DataComparison::TooLarge { .. }));
+    fn is_due(&self, answering: &BTreeSet<EtcdMemberId>, hashing: EtcdHashing) -> bool {
         !self.is_running
             && (self.due.is_none_or(|due| due <= Instant::now())
                 || !answering.is_subset(&self.asked)
-                || (any_size && was_too_large))
+                || (hashing == EtcdHashing::Whole && self.hashing != hashing))
     }
 
     fn result(&self, voters: &BTreeMap<EtcdMemberId, String>) -> DataComparison {
@@ -97,11 +98,13 @@ impl Progress {
         let equal = self.last_equal.as_ref().filter(|(equal, at)| {
             at.elapsed() <= MAX_AGE && voters.keys().all(|id| equal.contains(id))
         });
-        match (equal, &self.obstacle) {
-            (Some((_, at)), _) => DataComparison::Equal { age: at.elapsed() },
-            _ if self.is_running => DataComparison::Incomplete("the comparison has not ended yet"),
-            (None, Some(obstacle)) => obstacle.clone(),
-            (None, None) => DataComparison::Incomplete("not every member has sent its hash"),
+        match equal {
+            Some((_, at)) => DataComparison::Equal { age: at.elapsed() },
+            None if self.is_running => {
+                DataComparison::Incomplete("the comparison has not ended yet")
+            }
+            None if self.has_mixed_versions => DataComparison::MixedVersions,
+            None => DataComparison::Incomplete("not every member has sent its hash"),
         }
     }
 }
@@ -113,12 +116,12 @@ impl EtcdDataComparison {
         &self,
         voters: &BTreeMap<EtcdMemberId, String>,
         answering: BTreeMap<EtcdMemberId, MemberClient>,
-        any_size: bool,
+        hashing: EtcdHashing,
         limit: Duration,
     ) -> DataComparison {
         let asked = answering.keys().copied().collect();
         let is_started = self.progress.send_if_modified(|progress| {
-            let is_due = progress.is_due(&asked, any_size);
+            let is_due = progress.is_due(&asked, hashing);
             if is_due {
                 progress.is_running = true;
                 progress.asked = asked;
@@ -126,11 +129,10 @@ impl EtcdDataComparison {
             is_due
         });
         if is_started {
-            let max_size = if any_size { u64::MAX } else { MAX_SIZE };
             let clients = answering.into_values().collect();
             let voters = voters.keys().copied().collect();
             let mut task = JoinSet::new();
-            task.spawn(compare(self.progress.clone(), clients, voters, max_size));
+            task.spawn(compare(self.progress.clone(), clients, voters, hashing));
             *self.task.lock().unwrap_or_else(PoisonError::into_inner) = task;
         }
         timeout(limit, self.progress.subscribe().wait_for(|progress| !progress.is_running))
@@ -144,94 +146,41 @@ async fn compare(
     progress: watch::Sender<Progress>,
     clients: Vec<MemberClient>,
     voters: BTreeSet<EtcdMemberId>,
-    max_size: u64,
+    hashing: EtcdHashing,
 ) {
-    let (mut spent, mut attempts) = (Duration::ZERO, 0);
-    let (found, obstacle, has_result) = loop {
-        let sampled = samples(&clients, max_size, &mut spent).await;
-        let obstacle = obstacle(&sampled, max_size);
-        let mut found = DataVerdict::of(&sampled);
-        if !found.sides.is_empty() {
-            sleep(CONFIRMATION_DELAY).await;
-            if DataVerdict::of(&samples(&clients, max_size, &mut spent).await).sides != found.sides
-            {
-                found = DataVerdict::default();
-            }
-        }
-        let has_result =
-            obstacle.is_some() || !found.sides.is_empty() || found.equal.len() == clients.len();
-        attempts += 1;
-        if has_result || clients.len() < 2 || attempts == ATTEMPTS || spent > ATTEMPTS_BUDGET {
-            break (found, obstacle, has_result);
-        }
-        sleep(CONFIRMATION_DELAY).await;
+    let compaction = match clients.first() {
+        Some(member) => hashing::large_compaction(member).await,
+        None => None,
     };
-    let longest = if has_result { PAUSES.1 } else { PAUSE_AFTER_FAILURE };
+    let is_new = progress.borrow().compaction.is_some_and(|last| Some(last) < compaction);
+    let compacted_at = is_new.then(Instant::now).or(progress.borrow().compacted_at);
+    let is_recent = compacted_at.is_some_and(|at| at.elapsed() < COMPACTION_INTERVAL);
+    let equal = match compaction {
+        Some(revision) if is_recent && hashing == EtcdHashing::Cheapest => {
+            hashing::equal_at_compaction(&clients, revision).await
+        }
+        _ => None,
+    };
+    let (found, hashing) = match equal {
+        Some(found) => (found, EtcdHashing::Cheapest),
+        None => (hash_present_data(&clients).await, EtcdHashing::Whole),
+    };
+    let longest = if found.is_final { PAUSES.1 } else { PAUSE_AFTER_FAILURE };
+    let pause = (found.spent * PAUSE_FACTOR).clamp(PAUSES.0, longest);
     progress.send_modify(|progress| {
-        if found.equal.is_superset(&voters) {
+        if found.verdict.equal.is_superset(&voters) {
             progress.last_equal = Some((voters.clone(), Instant::now()));
-        } else if obstacle.is_some() || !found.sides.is_empty() {
+        } else if found.has_mixed_versions || !found.verdict.sides.is_empty() {
             progress.last_equal = None;
         }
-        progress.verdict.update(found, &voters);
-        progress.obstacle = obstacle;
-        progress.due = Some(Instant::now() + (spent * PAUSE_FACTOR).clamp(PAUSES.0, longest));
+        progress.verdict.update(found.verdict, &voters);
+        progress.has_mixed_versions = found.has_mixed_versions;
+        progress.hashing = hashing;
+        progress.compaction = compaction;
+        progress.compacted_at = compacted_at;
+        progress.due = Some(Instant::now() + pause);
         progress.is_running = false;
     });
-}
-
-/// Returns the reason why another attempt would not compare these members either.
-fn obstacle(samples: &[MemberSample], limit: u64) -> Option<DataComparison> {
-    if samples.iter().any(|sample| sample.version != samples[0].version) {
-        return Some(DataComparison::MixedVersions);
-    }
-    let size = samples.iter().map(|sample| sample.size).max()?;
-    (size > limit).then_some(DataComparison::TooLarge { size, limit })
-}
-
-/// Returns true if two comparisons, at any size, find that only this member differs, and that it has no newer data.
-/// `clients` are all voters.
-pub(crate) async fn is_lone_outlier(member: EtcdMemberId, clients: &[MemberClient]) -> bool {
-    for _ in 0..2 {
-        sleep(CONFIRMATION_DELAY).await;
-        let found = samples(clients, u64::MAX, &mut Duration::default()).await;
-        if found.len() < clients.len() || verdict::lone_outlier(&found) != Some(member) {
-            return false;
-        }
-    }
-    true
-}
-
-/// Hashes one member after the other, so that the others serve meanwhile. Adds that time to `spent`.
-async fn samples(
-    clients: &[MemberClient],
-    max_size: u64,
-    spent: &mut Duration,
-) -> Vec<MemberSample> {
-    let statuses = join_all(clients.iter().map(MemberClient::status)).await;
-    let mut members: Vec<_> =
-        clients.iter().zip(statuses).filter_map(|(client, s)| Some((client, s.ok()?))).collect();
-    // The first one's revision is asked of the others, so they must have it.
-    members.sort_by_key(|(_, status)| status.revision);
-    let is_hashed = members.len() > 1 && members.iter().all(|(_, s)| s.db_size_in_use <= max_size);
-    let (start, mut samples) = (Instant::now(), Vec::<MemberSample>::new());
-    for (client, status) in members {
-        let MemberStatus { id, version, raft_applied_index, revision, db_size_in_use, .. } = status;
-        // Asked for the revision of a compaction, etcd 3.4 fails, and 3.5 returns the hash that it had then.
-        let first = samples.iter().find_map(|sample| sample.hash);
-        let at = first.filter(|first| first.revision > first.compacted).map(|first| first.revision);
-        let hash = if is_hashed { client.hash(at).await.ok() } else { None };
-        samples.push(MemberSample {
-            id,
-            version,
-            size: db_size_in_use,
-            applied_index: raft_applied_index,
-            revision,
-            hash,
-        });
-    }
-    *spent += start.elapsed();
-    samples
 }
 
 #[cfg(test)]
@@ -252,7 +201,7 @@ mod tests {
         };
         assert!(is_equal(ids([1, 2, 3])));
         assert!(!is_equal(ids([1, 2, 4])));
-        sleep(MAX_AGE + Duration::from_secs(1)).await;
+        tokio::time::sleep(MAX_AGE + Duration::from_secs(1)).await;
         assert!(!is_equal(ids([1, 2, 3])));
     }
 
@@ -260,10 +209,10 @@ mod tests {
     async fn a_member_that_returns_or_a_request_for_large_data_ends_the_pause() {
         let due = Some(Instant::now() + PAUSES.1);
         let mut progress = Progress { due, asked: ids([1, 2]), ..Progress::default() };
-        assert!(!progress.is_due(&ids([1, 2]), true));
-        assert!(progress.is_due(&ids([1, 2, 3]), false));
-        progress.obstacle = Some(DataComparison::TooLarge { size: 2, limit: 1 });
-        assert!(!progress.is_due(&ids([1, 2]), false));
-        assert!(progress.is_due(&ids([1, 2]), true));
+        assert!(!progress.is_due(&ids([1, 2]), EtcdHashing::Cheapest));
+        assert!(progress.is_due(&ids([1, 2, 3]), EtcdHashing::Cheapest));
+        assert!(progress.is_due(&ids([1, 2]), EtcdHashing::Whole));
+        progress.hashing = EtcdHashing::Whole;
+        assert!(!progress.is_due(&ids([1, 2]), EtcdHashing::Whole));
     }
 }

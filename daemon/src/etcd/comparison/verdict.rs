@@ -5,29 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_types::etcd::EtcdMemberId;
 use muster_units::units::etcd::client::KeyValueHash;
 
-type Members = BTreeSet<EtcdMemberId>;
+pub(crate) type Members = BTreeSet<EtcdMemberId>;
 
 /// The answers of one member.
 #[derive(Debug, Clone)]
 pub(super) struct MemberSample {
     pub(super) id: EtcdMemberId,
     pub(super) version: String,
-    /// Bytes of its database that are in use.
-    pub(super) size: u64,
-    pub(super) applied_index: u64,
-    /// Its revision at that index.
-    pub(super) revision: i64,
-    /// `None` if it is too large, or the call has failed.
+    /// Its applied index, and its revision there. `None` while it applies writes: etcd does not read both at once.
+    pub(super) position: Option<(u64, i64)>,
+    /// `None` if the call has failed.
     pub(super) hash: Option<KeyValueHash>,
 }
 
 /// The result of one or more comparisons.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct DataVerdict {
+pub(crate) struct DataVerdict {
     /// Sets of members whose data differ from each other's; none, or at least two.
-    pub(super) sides: BTreeSet<Members>,
+    pub(crate) sides: BTreeSet<Members>,
     /// The largest set with equal hashes in the last comparison, if that has found no difference.
-    pub(super) equal: Members,
+    pub(crate) equal: Members,
 }
 
 impl DataVerdict {
@@ -38,7 +35,7 @@ impl DataVerdict {
             let KeyValueHash { hash, revision, compacted } = sample.hash?;
             Some(((sample.version.clone(), revision, compacted), hash))
         });
-        let revisions = groups(samples, |sample| Some((sample.applied_index, sample.revision)));
+        let revisions = groups(samples, |sample| sample.position);
         if let Some(sides) = hashes.iter().chain(&revisions).find(|sides| sides.len() > 1) {
             return Self { sides: sides.clone(), equal: Members::new() };
         }
@@ -69,11 +66,11 @@ impl DataVerdict {
         let sides: Vec<_> = sides.into_iter().map(|s| Vec::from_iter(s).join(" and ")).collect();
         let (smallest, others) = sides.split_first().filter(|(_, others)| !others.is_empty())?;
         let text = format!(
-            "the data of {smallest} differ from those of {}; save each side, let a right member lead, then \
-             replace the wrong ones",
+            "the data of {smallest} differ from those of {}; Muster replaces the members that differ from a \
+             majority; without one, save each side with `musterctl etcd snapshot FILE -n NAME`, and restore the right one",
             others.join(", and from those of ")
         );
-        Some(DataDifference { member, text })
+        Some(DataDifference { member, text, sides: self.sides.clone() })
     }
 }
 
@@ -83,18 +80,7 @@ pub(crate) struct DataDifference {
     /// Name of a node of the smallest side.
     pub(crate) member: String,
     pub(crate) text: String,
-}
-
-/// Returns the one member that differs from all others, if those are at least two, equal, and not behind it.
-pub(super) fn lone_outlier(samples: &[MemberSample]) -> Option<EtcdMemberId> {
-    let sides = DataVerdict::of(samples).sides;
-    let alone = *sides.iter().find(|side| side.len() == 1)?.first()?;
-    let (own, others): (Vec<_>, Vec<_>) = samples.iter().cloned().partition(|it| it.id == alone);
-    let agree = others.len() > 1
-        && DataVerdict::of(&others).equal.len() == others.len()
-        && others.iter().all(|other| other.revision == others[0].revision);
-    let is_ahead = own.iter().any(|own| others.iter().any(|other| own.revision > other.revision));
-    (sides.len() == 2 && agree && !is_ahead).then_some(alone)
+    pub(crate) sides: BTreeSet<Members>,
 }
 
 /// Groups the members by a key, and splits each group by a value.
@@ -120,7 +106,7 @@ mod tests {
 
     fn sample(id: u64, hash: KeyValueHash) -> MemberSample {
         let (id, version) = (EtcdMemberId(id), "3.4.23".to_owned());
-        MemberSample { id, version, size: 1, applied_index: 20, revision: 9, hash: Some(hash) }
+        MemberSample { id, version, position: Some((20, 9)), hash: Some(hash) }
     }
 
     /// Compares the second member with two sound ones.
@@ -144,8 +130,11 @@ mod tests {
     fn another_hash_or_a_lost_write_is_a_difference() {
         assert_eq!(shown(&with(sample(2, HASH)), &[1, 2, 3]).unwrap(), "");
         assert!(names_the_second(&with(sample(2, WRONG))));
-        assert!(names_the_second(&with(MemberSample { revision: 8, ..sample(2, HASH) })));
-        let behind = MemberSample { revision: 8, applied_index: 19, ..sample(2, HASH) };
+        assert!(names_the_second(&with(MemberSample {
+            position: Some((20, 8)),
+            ..sample(2, HASH)
+        })));
+        let behind = MemberSample { position: Some((19, 8)), ..sample(2, HASH) };
         assert_eq!(shown(&with(behind), &[1, 2, 3]).unwrap(), "");
         let all = [1, 2, 3].map(|id| sample(id.into(), KeyValueHash { hash: id, ..HASH }));
         let text = shown(&DataVerdict::of(&all), &[1, 2, 3]).unwrap();
@@ -173,22 +162,5 @@ mod tests {
         assert_eq!(shown(&verdict, &[1, 4, 3]), None);
         verdict.update(with(sample(2, HASH)), &voters);
         assert_eq!(shown(&verdict, &[1, 2, 3]).unwrap(), "");
-    }
-
-    #[test]
-    fn only_a_member_that_is_alone_against_equal_ones_and_not_ahead_is_an_outlier() {
-        let outlier =
-            |second, third| lone_outlier(&[sample(1, HASH), second, third]).map(|id| id.0);
-        let (wrong, sound) = (sample(2, WRONG), sample(3, HASH));
-        assert_eq!(outlier(wrong.clone(), sound.clone()), Some(2));
-        assert_eq!(
-            outlier(MemberSample { revision: 8, ..sample(2, HASH) }, sound.clone()),
-            Some(2)
-        );
-        assert_eq!(outlier(sample(2, HASH), sound.clone()), None);
-        assert_eq!(outlier(MemberSample { revision: 10, ..wrong.clone() }, sound.clone()), None);
-        assert_eq!(outlier(wrong.clone(), sample(3, KeyValueHash { hash: 3, ..HASH })), None);
-        assert_eq!(outlier(wrong.clone(), MemberSample { hash: None, ..sound }), None);
-        assert_eq!(lone_outlier(&[sample(1, HASH), wrong]), None);
     }
 }

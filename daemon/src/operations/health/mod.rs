@@ -14,6 +14,7 @@ use muster_types::wire::NOT_ASKED;
 use tokio::time::timeout;
 
 use super::node_calls::NODE_TIMEOUT;
+use crate::etcd::comparison::EtcdHashing;
 use crate::health::inputs::{HealthInputs, HealthProbes, InputCost};
 use crate::health::{conditions, local_inputs};
 use crate::operation_error::OperationError;
@@ -32,14 +33,6 @@ const ETCD_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_ASKED_BEHIND: usize = 4;
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The sizes at which a check may hash the members of etcd, which pauses each.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EtcdHashing {
-    Never,
-    IfSmall,
-    AnySize,
-}
-
 impl Operations {
     pub(crate) async fn evaluate_health(
         &self,
@@ -51,15 +44,9 @@ impl Operations {
         let after_statuses = async {
             let inputs = self.status_inputs(caller, &state, NODE_TIMEOUT).await;
             let members = inputs.etcd.as_deref().unwrap_or_default();
-            let data = async {
-                if hashing == EtcdHashing::Never {
-                    return Err("the members were not compared".to_owned());
-                }
-                let any_size = hashing == EtcdHashing::AnySize;
-                Ok(self.compare_etcd_data(caller, &state, members, any_size).await)
-            };
+            let data = self.compare_etcd_data(caller, &state, members, hashing);
             let (data, other_network) = tokio::join!(data, self.probe_other_network(&inputs.nodes));
-            (inputs, data.into(), other_network.into())
+            (inputs, Ok(data).into(), other_network.into())
         };
         let ((mut inputs, data, other_network), probes, evidence) = tokio::join!(
             Box::pin(after_statuses),

@@ -90,6 +90,11 @@ impl EtcdDir {
         self.data(generation).join("member/snap/db")
     }
 
+    /// The file that marks the data of a generation as wrong. etcd does not start on them while it exists.
+    pub fn wrong_data_marker(&self, generation: EtcdGeneration) -> PathBuf {
+        self.data(generation).join("differs")
+    }
+
     pub fn log(&self) -> PathBuf {
         self.0.join("log")
     }

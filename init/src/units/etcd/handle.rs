@@ -33,6 +33,7 @@ pub struct EtcdUnit {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) status: watch::Receiver<EtcdStatus>,
     pub(super) peers: PeerRelay,
+    pub(super) skips_comparison: watch::Sender<bool>,
     pub(super) other_voters: watch::Sender<Vec<SocketAddr>>,
     pub(super) extra_flags: watch::Sender<CommandLineFlags>,
     pub(super) started_flags: watch::Receiver<Option<CommandLineFlags>>,
@@ -55,6 +56,11 @@ impl EtcdUnit {
     /// Sets the peer addresses of the other voters, with which etcd compares its data at its start.
     pub fn set_other_voters(&self, peers: Vec<SocketAddr>) {
         self.other_voters.send_replace(peers);
+    }
+
+    /// Lets the next start pass although another member has other data.
+    pub fn skip_next_comparison(&self) {
+        self.skips_comparison.send_replace(true);
     }
 
     /// Sets the operator's flags for the next start. Restarts nothing.

@@ -20,6 +20,12 @@ pub fn has_lost_entries(error: &str) -> bool {
     error.contains("tocommit(") && error.contains("is out of range")
 }
 
+/// Returns true for the error with which etcd ends when another member has other data at its start (`InitialCheck` in
+/// etcd's `corrupt.go`). etcd has no code for it.
+pub fn has_failed_initial_check(error: &str) -> bool {
+    error.contains("found data inconsistency with peers")
+}
+
 /// Returns the last error among these lines: the last entry of level error or worse, else the last
 /// line that is no log entry (a panic, a wrong flag).
 pub(super) fn last_error(lines: &[String]) -> Option<String> {

@@ -28,7 +28,7 @@ pub use binary::{
 pub use credentials::{CertificateWithKey, EtcdCredentials, TrustedAuthorities};
 pub use data_end::{DataEnd, DataEndError};
 pub use handle::{EtcdUnit, EtcdUnitError};
-pub use log_errors::has_lost_entries;
+pub use log_errors::{has_failed_initial_check, has_lost_entries};
 pub use peer_relay::{EtcdPeerRoute, EtcdPeerRoutes, HistoryChecks};
 pub use spec::{EtcdSpec, EtcdTuning};
 pub use start_check::StartCheckError;

@@ -164,8 +164,7 @@ impl EtcdSpec {
         set("snapshot-count", &SNAPSHOT_COUNT.to_string());
         set("logger", "zap");
         set("log-outputs", "stderr");
-        arguments
-            .extend(corruption_checks::flags(self.binary.version).iter().map(ToString::to_string));
+        arguments.push(corruption_checks::flag(self.binary.version).to_owned());
         arguments
     }
 

@@ -35,6 +35,8 @@ pub enum StartCheckError {
     Unmanaged { path: PathBuf },
     #[error("{} was not completely restored from its snapshot: restore it first", path.display())]
     RestoreIncomplete { path: PathBuf },
+    #[error("its data differ from those of the other members, as {} records", marker.display())]
+    WrongData { marker: PathBuf },
     #[error("{} belongs to cluster {found}, not {wanted}", path.display())]
     OtherCluster { path: PathBuf, found: String, wanted: String },
     #[error(transparent)]
@@ -52,6 +54,7 @@ impl From<StartCheckError> for StartRefusal {
             StartCheckError::Unmanaged { .. }
             | StartCheckError::RestoreIncomplete { .. }
             | StartCheckError::OtherCluster { .. }
+            | StartCheckError::WrongData { .. }
             | StartCheckError::Version(_)
             | StartCheckError::EtcdDir(_) => Self::Forbidden(error.to_string()),
             StartCheckError::Wal(_) => Self::NotYet(chain(&error)),
@@ -65,6 +68,10 @@ impl EtcdDir {
         let EtcdSpec { generation, name, initial, known_to_cluster, agreed_version, .. } = spec;
         let version = spec.binary.version;
         let path = self.data(*generation);
+        let marker = self.wrong_data_marker(*generation);
+        if marker.exists() {
+            return Err(StartCheckError::WrongData { marker });
+        }
         match self.generation_state(*generation)? {
             GenerationState::Unmanaged => Err(StartCheckError::Unmanaged { path }),
             GenerationState::Lost(_) => Err(StartCheckError::DataLost { path }),
@@ -106,7 +113,8 @@ pub(super) fn start_check(
     command: impl Fn(InstalledEtcdProgram) -> CommandSpec + Send + Sync + 'static,
     shared: StartContext,
 ) -> StartCheck {
-    let StartContext { started, other_voters, extra_flags, started_flags, log } = shared;
+    let StartContext { started, skips_comparison, other_voters, extra_flags, started_flags, log } =
+        shared;
     Arc::new(move |next: &mut CommandSpec| {
         let binary = locate_blocking(EtcdProgram::Etcd, Some(&spec.binary.path))
             .map_err(|error| StartRefusal::NotYet(chain(&error)))?;
@@ -121,7 +129,9 @@ pub(super) fn start_check(
         recovery::run(&dir, &spec, next, &log).map_err(|e| StartRefusal::NotYet(chain(&e)))?;
         // Only at the node's start: a member that has failed the check must not get in while another one is off.
         let (is_first, others) = (started.borrow().is_none(), other_voters.borrow().clone());
-        if is_first && !is_new && !corruption_checks::all_listen(&others) {
+        if skips_comparison.send_replace(false) {
+            corruption_checks::skip_initial(next);
+        } else if is_first && !is_new && !corruption_checks::all_listen(&others) {
             tracing::info!("another member is off, so etcd compares its data only later");
             corruption_checks::skip_initial(next);
         }
@@ -139,6 +149,8 @@ pub(super) fn start_check(
 pub(super) struct StartContext {
     /// Version of the binary that was started last.
     pub(super) started: watch::Sender<Option<ProgramVersion>>,
+    /// True if the next start does not compare its data with the other members'.
+    pub(super) skips_comparison: watch::Sender<bool>,
     /// Peer addresses of the other voters.
     pub(super) other_voters: watch::Receiver<Vec<SocketAddr>>,
     /// The operator's flags for the next start, and those of the last one.

@@ -58,6 +58,7 @@ impl EtcdUnit {
         let (supervisor, process) = Supervisor::new("etcd", policy, log.clone());
         let (peers, relay) = PeerRelay::open()?;
         let other_voters = watch::Sender::default();
+        let skips_comparison = watch::Sender::default();
         let (extra_flags, (flags_sender, started_flags)) =
             (watch::Sender::default(), watch::channel(None));
         let task = EtcdUnitTask {
@@ -68,6 +69,7 @@ impl EtcdUnit {
             peers: peers.clone(),
             starts: StartContext {
                 started: watch::Sender::new(None),
+                skips_comparison: skips_comparison.clone(),
                 other_voters: other_voters.subscribe(),
                 extra_flags: extra_flags.subscribe(),
                 started_flags: flags_sender,
@@ -83,7 +85,17 @@ impl EtcdUnit {
             inbox,
             publish,
         };
-        Ok((Self { requests, status, peers, other_voters, extra_flags, started_flags, log }, task))
+        let unit = Self {
+            requests,
+            status,
+            peers,
+            skips_comparison,
+            other_voters,
+            extra_flags,
+            started_flags,
+            log,
+        };
+        Ok((unit, task))
     }
 }
 

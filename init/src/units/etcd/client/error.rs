@@ -52,6 +52,8 @@ pub enum CallErrorKind {
     NoSpace,
     /// The members' data differ: stop and restore.
     Corrupt,
+    /// The member no longer has the revision of a read.
+    Compacted,
     /// The certificate does not permit this call.
     PermissionDenied,
     /// Anything else.
@@ -99,6 +101,7 @@ impl EtcdCallError {
             | CallErrorKind::BadTransferee
             | CallErrorKind::NoSpace
             | CallErrorKind::Corrupt
+            | CallErrorKind::Compacted
             | CallErrorKind::PermissionDenied
             | CallErrorKind::Other => false,
         }
@@ -150,6 +153,7 @@ const KNOWN_ERRORS: &[(&str, CallErrorKind)] = &[
     ("request timed out", CallErrorKind::NoLeader),
     ("database space exceeded", CallErrorKind::NoSpace),
     ("corrupt cluster", CallErrorKind::Corrupt),
+    ("required revision has been compacted", CallErrorKind::Compacted),
 ];
 
 impl CallErrorKind {

@@ -161,6 +161,34 @@ impl MemberClient {
         Ok(reply.kvs.into_iter().next().map(|found| found.value))
     }
 
+    /// Returns the member's revision once it has applied every acknowledged write.
+    pub async fn current_revision(&self) -> Result<i64, EtcdCallError> {
+        let request = wire::RangeRequest { key: b"health".to_vec(), ..Default::default() };
+        let mut kv = self.kv();
+        let reply = self.call("Range", self.deadlines.call, kv.range(request)).await?;
+        Ok(reply.header.unwrap_or_default().revision)
+    }
+
+    /// Returns the revision of the member's last compaction; 1 before the first. No call tells it for free, so this
+    /// searches for the oldest revision that can be read.
+    pub async fn compacted_revision(&self) -> Result<i64, EtcdCallError> {
+        let mut kv = self.kv();
+        let mut lowest = 1;
+        let mut highest = self.status().await?.revision;
+        while lowest < highest {
+            let revision = lowest + (highest - lowest) / 2;
+            let key = b"health".to_vec();
+            let request =
+                wire::RangeRequest { key, revision, serializable: true, ..Default::default() };
+            match self.call("Range", self.deadlines.call, kv.range(request)).await {
+                Ok(_) => highest = revision,
+                Err(error) if error.kind == CallErrorKind::Compacted => lowest = revision + 1,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(lowest)
+    }
+
     /// Reads all keys with `prefix`, linearizably and at one revision.
     pub async fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>, EtcdCallError> {
         let mut range_end = prefix.to_vec();
@@ -292,6 +320,12 @@ impl MemberClient {
     /// Lists the alarms of all members.
     pub async fn alarms(&self) -> Result<Vec<RaisedEtcdAlarm>, EtcdCallError> {
         self.alarm(wire::alarm_request::AlarmAction::Get, 0, wire::AlarmType::None as i32).await
+    }
+
+    /// Raises the CORRUPT alarm for a member. All members then refuse writes.
+    pub async fn raise_corruption(&self, member: EtcdMemberId) -> Result<(), EtcdCallError> {
+        let action = wire::alarm_request::AlarmAction::Activate;
+        self.alarm(action, member.0, wire::AlarmType::Corrupt as i32).await.map(drop)
     }
 
     /// Clears one alarm; an unknown one cannot be cleared. Fix its cause first.
