@@ -1,12 +1,13 @@
 //! The certificates of a removed worker, at the real API server.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use muster_tests::ctl::output_of;
 use muster_tests::wait::until;
-use muster_tests::{ClusterPlan, LabCluster, exclusive_scenario};
+use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario};
 
 use super::kubectl::until_ready;
 use super::machine::{minor, shell};
@@ -63,5 +64,25 @@ fn a_removal_revokes_the_certificates_of_a_worker_and_not_those_of_its_successor
         ensure!(statuses(&cluster, &of_worker(&cluster)?)? == "200 200", "the successor is denied");
         ensure!(statuses(&cluster, &old)? == expected, "the name has made them valid again");
         Ok(())
+    });
+}
+
+/// The bug: the removed machine kept the keys of the CAs, also in the settings of its units.
+#[test]
+fn a_removed_control_plane_node_erases_the_keys_of_kubernetes() {
+    exclusive_scenario("erased-unit-keys", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(2).expect(1).kubernetes())?;
+        cluster.start("cp-1")?;
+        cluster.until_healthy()?;
+        cluster.start("cp-2")?;
+        let kubectl = until_ready(&cluster)?;
+        let removed =
+            eventually("the removal", || cluster.run("node remove cp-2 --yes -o json")?.json())?;
+        ensure!(removed["keys"] == "erased", "{removed}");
+        let mut search = Command::new("grep");
+        search.args(["-rlI", "PRIVATE KEY"]).arg(cluster.node("cp-2").host.dir().join("state"));
+        let found = output_of(&mut search)?.out;
+        ensure!(found.is_empty(), "{found}");
+        kubectl.until_nodes("True")
     });
 }
