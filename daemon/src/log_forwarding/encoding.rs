@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use muster_config::{LogEncoding, LogLineFormat};
 use muster_types::limits::MAX_LOG_PIECE;
 use muster_types::text::sanitize_within;
+use muster_units::logs::UNITS_ZONE;
 use serde_json::Value;
 
 use super::line::{LogLevel, ParsedLine};
@@ -27,7 +28,7 @@ pub(super) struct LineEncoder {
 impl LineEncoder {
     /// `now` is the time of a line that states none.
     pub(super) fn encode(&self, unit: &str, line: &str, now: Timestamp) -> String {
-        let parsed = ParsedLine::parse(line, now);
+        let parsed = ParsedLine::parse(line, now, &UNITS_ZONE);
         match self.encoding.format {
             LogLineFormat::JsonLines => self.json(unit, parsed),
             LogLineFormat::Syslog => self.syslog(unit, &parsed, line),

@@ -1,6 +1,8 @@
 //! The time, the level and the fields that a log line states itself. Pure.
 
+use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use muster_units::logs::klog_time;
 use serde_json::{Map, Value};
 
 /// A number above this is a time in milliseconds, as Kubernetes writes it: the year 3000 in seconds.
@@ -66,16 +68,16 @@ pub(super) struct ParsedLine {
 }
 
 impl ParsedLine {
-    /// A line that states no time has `now`, and one without a level is `info`.
-    pub(super) fn parse(line: &str, now: Timestamp) -> Self {
+    /// A line that states no time has `now`, and one without a level is `info`. `zone` is that of local times.
+    pub(super) fn parse(line: &str, now: Timestamp, zone: &TimeZone) -> Self {
         match serde_json::from_str(line) {
             Ok(fields) => Self::of_json(fields, now),
-            Err(_) => Self::of_text(line, now),
+            Err(_) => Self::of_text(line, now, zone),
         }
     }
 
-    /// Knows the heads of `musterd`, of containerd and of klog. klog's time has no year and no zone.
-    fn of_text(line: &str, now: Timestamp) -> Self {
+    /// Knows the heads of `musterd`, of containerd and of klog.
+    fn of_text(line: &str, now: Timestamp, zone: &TimeZone) -> Self {
         let mut words = line.split_ascii_whitespace();
         let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
         let time = first.trim_start_matches("time=").trim_matches('"').parse::<Timestamp>().ok();
@@ -83,6 +85,7 @@ impl ParsedLine {
             Some(_) => LogLevel::parse(second.trim_start_matches("level=")),
             None => LogLevel::of_klog(first),
         };
+        let time = time.or_else(|| klog_time(line.as_bytes(), now, zone));
         let (time, level) = (time.unwrap_or(now), level.unwrap_or(LogLevel::Info));
         Self { time, level, message: line.to_owned(), fields: Map::new() }
     }
@@ -127,7 +130,7 @@ mod tests {
 
     #[test]
     fn the_time_and_the_level_of_every_unit_are_read() {
-        let (now, own) = ("1970-01-01T00:00:00Z", "2026-01-01T00:00:00.5Z");
+        let (now, own) = ("2026-01-02T00:00:00Z", "2026-01-01T00:00:00.5Z");
         for (line, time, level) in [
             ("2026-01-01T00:00:00.500000Z  WARN task{name=\"x\"}: peer rejected", own, "warn"),
             (
@@ -138,11 +141,11 @@ mod tests {
             (r#"{"level":"debug","ts":"2026-01-01T02:00:00.500+0200","msg":"x"}"#, own, "debug"),
             (r#"{"ts":1767225600500,"msg":"x","err":"y"}"#, own, "warn"),
             (r#"time="2026-01-01T00:00:00.500000000Z" level=warning msg="x""#, own, "warn"),
-            ("E0101 00:00:00.500000    1 kubelet.go:1] x", now, "error"),
+            ("E0101 00:00:00.500000    1 kubelet.go:1] x", own, "error"),
             ("Error: no head", now, "info"),
             ("[1, 2]", now, "info"),
         ] {
-            let parsed = ParsedLine::parse(line, Timestamp::UNIX_EPOCH);
+            let parsed = ParsedLine::parse(line, now.parse().unwrap(), &TimeZone::UTC);
             assert_eq!((&*parsed.time.to_string(), parsed.level.as_str()), (time, level), "{line}");
         }
     }

@@ -12,6 +12,7 @@ fn log_lines() {
     let seeds = [
         b"2026-01-01T00:00:00Z one\n2026-01-01T00:00:01Z two\n".to_vec(),
         b"{\"ts\":\"2026-01-01T02:00:00.500+0200\"}\nnot ended".to_vec(),
+        b"I0101 00:00:00.500000    1 kubelet.go:1] one\n".to_vec(),
     ];
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("log");
@@ -34,7 +35,7 @@ fn log_lines() {
         assert!(bytes.ends_with(&last));
         let since = Some(UnixMillis::from_millis(1_767_225_601_000));
         assert!(bytes.ends_with(&read(&LogFilter { since, ..LogFilter::default() })));
-        match line_time(bytes) {
+        match line_time(bytes, jiff::Timestamp::UNIX_EPOCH) {
             Some(_) => FuzzVerdict::Accepted,
             None => refused("the first line states no time"),
         }

@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod fuzz;
+mod klog;
 mod last_lines;
 mod reader;
 mod select;
@@ -19,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::watch;
 
+pub use klog::{UNITS_ZONE, klog_time};
 pub use last_lines::LastLines;
 pub use reader::{LogFileReader, LogPiece};
 pub use select::LogFilter;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use muster_types::UnixMillis;
 use muster_types::limits::{MAX_LOG_PIECE, MAX_LOG_TAIL};
 
@@ -42,8 +43,12 @@ impl LogFilter {
         let (mut last, mut end) = (VecDeque::new(), start);
         let mut is_recent = self.since.is_none();
         for (file, log_file) in files.iter().enumerate() {
+            let modified = log_file.file.metadata()?.modified()?;
+            let latest = Timestamp::try_from(modified).map_err(io::Error::other)?;
             let length = each_line(log_file, |offset, line| {
-                if !is_recent && line_time(line).is_some_and(|time| Some(time) >= self.since) {
+                if !is_recent
+                    && line_time(line, latest).is_some_and(|time| Some(time) >= self.since)
+                {
                     is_recent = true;
                 }
                 if !is_recent || !contains(line, &self.contains) {

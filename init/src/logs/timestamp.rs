@@ -1,8 +1,10 @@
 //! The time that a log line states itself. Programs write it in several forms: `musterd` and etcd as
-//! RFC 3339, first or in a JSON field; etcd with an offset such as `+0200`.
+//! RFC 3339, first or in a JSON field; etcd with an offset such as `+0200`; Kubernetes in the head of klog.
 
 use jiff::Timestamp;
 use muster_types::UnixMillis;
+
+use super::klog::{UNITS_ZONE, klog_time};
 
 /// Part of a line in which its time is searched, in bytes.
 const HEAD: usize = 200;
@@ -10,8 +12,15 @@ const HEAD: usize = 200;
 /// Length of `2026-01-31T12:00:00`.
 const SECONDS: usize = 19;
 
+/// Returns the time of a line that was written by `latest`.
+pub(super) fn line_time(line: &[u8], latest: Timestamp) -> Option<UnixMillis> {
+    // klog comes first, because its message may have another time.
+    let time = klog_time(line, latest, &UNITS_ZONE).or_else(|| first_time(line))?;
+    Some(UnixMillis::from_millis(time.as_millisecond()))
+}
+
 /// Returns the first time in the head of a line. One without an offset is taken as UTC.
-pub(super) fn line_time(line: &[u8]) -> Option<UnixMillis> {
+fn first_time(line: &[u8]) -> Option<Timestamp> {
     let head = &line[..line.len().min(HEAD)];
     let begin = head.windows(SECONDS).position(is_date_and_time)?;
     let (date_and_time, rest) = head[begin..].split_at(SECONDS);
@@ -28,8 +37,7 @@ pub(super) fn line_time(line: &[u8]) -> Option<UnixMillis> {
     };
     let mut text = [date_and_time, &offset].concat();
     text[10] = b'T';
-    let time: Timestamp = std::str::from_utf8(&text).ok()?.parse().ok()?;
-    Some(UnixMillis::from_millis(time.as_millisecond()))
+    std::str::from_utf8(&text).ok()?.parse().ok()
 }
 
 /// Returns true for the form `2026-01-31T12:00:00`, or with a space in the middle.
@@ -48,7 +56,9 @@ mod tests {
 
     #[test]
     fn the_time_of_a_line_is_read_in_every_form() {
-        let time = |line: &str| line_time(line.as_bytes()).map(UnixMillis::as_millis);
+        let time = |line: &str| {
+            line_time(line.as_bytes(), Timestamp::UNIX_EPOCH).map(UnixMillis::as_millis)
+        };
         let expected = Some(1_767_225_600_000);
         for line in [
             "2026-01-01T00:00:00.123456Z  INFO starting",
