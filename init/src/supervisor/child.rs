@@ -24,6 +24,7 @@ use muster_boot::kill_with_parent;
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::mpsc;
 
+use super::lifeline::Lifeline;
 use super::privileges::{Privileges, limit_writes};
 use super::step::ProcessExit;
 use crate::logs::{LastLines, LogWriter, ProcessLog};
@@ -92,6 +93,7 @@ pub(super) enum ChildEvent {
 pub(super) struct Child {
     pub(super) pid: u32,
     fd: OwnedFd,
+    _lifeline: Option<Lifeline>,
 }
 
 impl Child {
@@ -170,6 +172,7 @@ fn spawn(command: CommandSpec, log: &ProcessLog) -> io::Result<Started> {
         limit_writes(&mut process, writable)?;
     }
     kill_with_parent(&mut process);
+    let lifeline = Lifeline::tie(&mut process)?;
     let (done, last_lines) = sync_channel(1);
     thread::Builder::new().name("child-log".to_owned()).spawn(move || {
         done.send(copy_output(output, log)).ok(); // no receiver if the start failed
@@ -185,7 +188,7 @@ fn spawn(command: CommandSpec, log: &ProcessLog) -> io::Result<Started> {
             )));
         }
     };
-    let child = Child { pid: process.id(), fd };
+    let child = Child { pid: process.id(), fd, _lifeline: lifeline };
     Ok(Started { process, child, log: last_lines })
 }
 

@@ -3,6 +3,7 @@
 //! this process.
 
 mod child;
+mod lifeline;
 mod privileges;
 mod run;
 mod seccomp;
