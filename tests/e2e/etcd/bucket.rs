@@ -33,7 +33,11 @@ fn start_s3(cluster: &LabCluster) -> Result<LabProcess> {
     let (host, directory) = (&cluster.operator, cluster.operator.dir().join("s3"));
     fs::create_dir(&directory)?;
     let credentials = json!([{"accessKey": "nodes", "secretKey": SECRET}]);
-    let identities = json!({"identities": [{"name": "nodes", "credentials": credentials, "actions": ["Admin"]}]});
+    let of_writer = json!([{"accessKey": "writer", "secretKey": SECRET}]);
+    let identities = json!({"identities": [
+        {"name": "nodes", "credentials": credentials, "actions": ["Admin"]},
+        {"name": "writer", "credentials": of_writer, "actions": ["Write"]},
+    ]});
     fs::write(directory.join("s3.json"), identities.to_string())?;
     let options = "server -dir . -ip 127.0.0.1 -ip.bind 0.0.0.0 -s3 -s3.config s3.json -master.volumeSizeLimitMB 16 \
         -volume.max 20 -volume.minFreeSpace 0 -master.telemetry=false";
@@ -154,6 +158,27 @@ fn snapshots_reach_a_bucket_encrypted_and_one_command_restores_the_newest() {
         // The newest upload of all may be that of a new, empty cluster.
         shell(&cluster, "s3 -X PUT http://127.0.0.1:8333/backups/etcd/new/1.db.zst.age")?;
         restore(&cluster, "key")?.failure(2).map(drop)
+    });
+}
+
+/// The bug: the node sent the same snapshot again and again, and never took it for uploaded.
+#[test]
+fn a_snapshot_counts_as_uploaded_although_old_ones_cannot_be_deleted() {
+    scenario("s3-retention", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        cluster.start_all()?;
+        let _server = start_s3(&cluster)?;
+        cluster.until_healthy()?;
+        let key = cluster.operator.dir().join("key");
+        let recipient = cluster.run(&format!("os recovery-key {}", key.display()))?.success()?;
+        let mut s3 = bucket(&cluster, SECRET, &[recipient.trim()]);
+        s3["accessKeyId"] = "writer".into();
+        patch(&cluster, &json!({"interval": "5s", "s3": s3}))?;
+        back_up(&cluster, "a value")?;
+        let check = cluster.until_health_check("etcd-snapshot-schedule", "warning")?;
+        ensure!(check.detail.contains("retention: off"), "{check:?}");
+        patch(&cluster, &json!({"s3": {"retention": "off"}}))?;
+        cluster.until_health_check("etcd-snapshot-schedule", "ok").map(drop)
     });
 }
 

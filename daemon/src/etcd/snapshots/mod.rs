@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::schedule::Schedule;
-use self::upload::{HOOK, Upload};
+use self::upload::{HOOK, Upload, Uploaded};
 use crate::config::agreed;
 use crate::etcd::saved_snapshots;
 use crate::etcd::snapshot::{self as etcd_snapshot, MinFreeSpace, ROLLOUT_RESERVE, SnapshotError};
@@ -91,8 +91,10 @@ pub struct SnapshotController {
     files: SnapshotFiles,
     saving: Retry,
     uploading: Retry,
+    /// The reason why the last upload has not deleted the old ones.
+    pruning_problem: Option<String>,
     /// At most one task. A slow store delays no snapshot.
-    upload: JoinSet<Result<(), String>>,
+    upload: JoinSet<Result<Uploaded, String>>,
 }
 
 impl SnapshotController {
@@ -108,6 +110,7 @@ impl SnapshotController {
             files: SnapshotFiles::default(),
             saving: Retry::default(),
             uploading: Retry::default(),
+            pruning_problem: None,
             upload: JoinSet::new(),
         }
     }
@@ -134,6 +137,7 @@ impl SnapshotController {
                 if let Ok(config) = agreed::of_state(&state) {
                     let before = std::mem::replace(&mut self.store, config.snapshot_store());
                     self.is_store_new |= self.settings.is_some() && before != self.store;
+                    self.pruning_problem.take_if(|_| before != self.store);
                     self.settings = Some(config.snapshots());
                 }
                 (self.saving, self.uploading) = Default::default();
@@ -141,8 +145,10 @@ impl SnapshotController {
             let uploaded = self.upload.try_join_next();
             let must_pass = is_new || uploaded.is_some() || last_pass.elapsed() >= RESYNC_INTERVAL;
             if let Some(result) = uploaded {
-                self.is_store_new |= !matches!(result, Ok(Ok(()))) && self.store.is_some();
-                self.uploading.record(result.map_err(|error| error.to_string()).flatten());
+                let result = result.map_err(|error| error.to_string()).flatten();
+                self.is_store_new |= result.is_err() && self.store.is_some();
+                self.uploading
+                    .record(result.map(|done| self.pruning_problem = done.pruning_problem));
             }
             if self.saving.is_allowed() && (must_pass || self.is_due(&state)) {
                 let result = self.pass(&state).await;
@@ -153,6 +159,7 @@ impl SnapshotController {
             }
             self.start_upload();
             let problem = self.saving.problem().or_else(|| self.uploading.problem());
+            let problem = problem.or_else(|| self.pruning_problem.clone());
             let problem = problem.or_else(|| self.files.problem.clone());
             self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
         }

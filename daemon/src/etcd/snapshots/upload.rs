@@ -8,7 +8,7 @@ use muster_config::SnapshotStore;
 use muster_types::error::chain;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::machine::hooks::HookProgram;
 use crate::status::SavedSnapshot;
@@ -31,9 +31,16 @@ pub(super) struct Upload {
     pub(super) hooks: Option<PathBuf>,
 }
 
+/// A snapshot that has reached all its destinations.
+#[derive(Debug)]
+pub(super) struct Uploaded {
+    /// The reason why older uploads were not deleted. The next upload tries that again.
+    pub(super) pruning_problem: Option<String>,
+}
+
 impl Upload {
     /// A failure of one destination does not keep the snapshot from the other.
-    pub(super) async fn run(self) -> Result<(), String> {
+    pub(super) async fn run(self) -> Result<Uploaded, String> {
         let stored = match &self.store {
             Some(store) => self.store_in(store).await,
             None => Ok(None),
@@ -43,11 +50,15 @@ impl Upload {
             let hook = HookProgram::find(directory, HOOK)?;
             hook.run(&[&path, &self.node], TIMEOUT).await.map_err(|error| error.to_string())?;
         }
-        if let Some((bucket, store)) = stored?.zip(self.store.as_ref()) {
-            self.prune(&bucket, store).await?;
-        }
+        let bucket = stored?;
         info!(path, "uploaded a snapshot of etcd");
-        self.snapshot.mark_uploaded().map_err(|error| chain(&error))
+        self.snapshot.mark_uploaded().map_err(|error| chain(&error))?;
+        let mut pruning_problem = None;
+        if let Some((bucket, store)) = bucket.zip(self.store.as_ref()) {
+            let pruned = self.prune(&bucket, store).await;
+            pruning_problem = pruned.inspect_err(|reason| warn!(reason, "old uploads stay")).err();
+        }
+        Ok(Uploaded { pruning_problem })
     }
 
     fn directory(&self, store: &SnapshotStore) -> String {
