@@ -59,6 +59,10 @@ objects! {
     /// The least that a watch needs to know about an object.
     IdentifiedObject { metadata: Identity }
     Identity { namespace: String, name: String, resource_version: Option<String> }
+    /// An object with the clients that have written it.
+    ManagedObject { metadata: Management }
+    Management { uid: String, managed_fields: Vec<FieldManager> }
+    FieldManager { manager: String, operation: String }
     #[serde(bound = "T: Deserialize<'de> + Default")]
     List<T> { metadata: ListMetadata, items: Vec<T> }
     ListMetadata { r#continue: String }

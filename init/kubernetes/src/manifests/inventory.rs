@@ -29,7 +29,7 @@ pub(super) struct Record {
     #[serde(flatten)]
     pub(super) name: ObjectName,
     /// Its identity in Kubernetes. One object has several names: by two versions of its API, and with a namespace
-    /// or without.
+    /// or without. Empty while Muster may or may not have created it.
     pub(super) uid: String,
     /// Of its text. Empty while a change may or may not have been made.
     digest: String,
@@ -124,6 +124,34 @@ impl Inventory {
         }
     }
 
+    /// Notes that an absent object may be created now. Without it, an object whose creation was not recorded would be
+    /// taken for somebody else's, and never be deleted.
+    pub(super) fn announce(&mut self, name: &ObjectName) {
+        let record =
+            Record { name: name.clone(), uid: String::new(), digest: String::new(), created: true };
+        match self.objects.iter_mut().find(|known| known.name == *name) {
+            Some(known) => *known = record,
+            None => self.objects.push(record),
+        }
+    }
+
+    /// Returns the names of the objects whose creation was announced, and not recorded.
+    pub(super) fn announced(&self) -> Vec<ObjectName> {
+        let announced = self.objects.iter().filter(|known| known.uid.is_empty());
+        announced.map(|known| known.name.clone()).collect()
+    }
+
+    /// Ends an announcement. `uid`: the object of this name, if Muster has applied one.
+    pub(super) fn settle(&mut self, name: &ObjectName, uid: Option<String>) {
+        // Under another name it has a record of its own.
+        let uid = uid.filter(|uid| self.objects.iter().all(|known| known.uid != *uid));
+        let Some(at) = self.objects.iter().position(|known| known.name == *name) else { return };
+        match uid {
+            Some(uid) => self.objects[at].uid = uid,
+            None => drop(self.objects.remove(at)),
+        }
+    }
+
     /// Records an applied object. Its other names are forgotten. `is_new`: it did not exist before this change.
     pub(super) fn insert(&mut self, object: &DesiredObject, uid: &str, is_new: bool) {
         let created = is_new || self.objects.iter().any(|known| known.uid == uid && known.created);
@@ -150,7 +178,8 @@ impl Inventory {
             return Vec::new();
         }
         let names: BTreeSet<_> = desired.iter().map(|object| &object.name).collect();
-        self.objects.iter().rev().filter(|known| !names.contains(&known.name)).cloned().collect()
+        let is_obsolete = |known: &&Record| !known.uid.is_empty() && !names.contains(&known.name);
+        self.objects.iter().rev().filter(is_obsolete).cloned().collect()
     }
 }
 
@@ -207,6 +236,21 @@ mod tests {
         assert_eq!(kept(&inventory), [false, true]);
         inventory.insert(&object("default", "a", "third"), "made-by-a-person", false);
         assert_eq!(kept(&inventory), [true, true]);
+    }
+
+    #[test]
+    fn an_announced_object_is_deleted_only_if_muster_has_applied_it_under_no_other_name() {
+        let mut inventory = inventory();
+        let found = [("c", Some("uid-c")), ("d", None), ("a", Some("uid-a"))];
+        for (name, _) in found {
+            inventory.announce(&object("default", name, "").name);
+        }
+        assert_eq!(obsolete(&inventory, &[]), ["uid-b", "uid-a"]);
+        for (name, uid) in found {
+            inventory.settle(&object("default", name, "").name, uid.map(str::to_owned));
+        }
+        assert_eq!(obsolete(&inventory, &[]), ["uid-c", "uid-b", "uid-a"]);
+        assert!(inventory.announced().is_empty() && !inventory.objects[2].is_kept());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Applies manifests, and deletes the objects that have left them. An object is applied once for each text that it
 //! has, so nothing here competes with other controllers or with people.
 
+mod creations;
 mod discovery;
 mod inventory;
 mod store;
@@ -92,13 +93,16 @@ pub async fn reconcile(
 ) -> Result<ManifestProblems, ApiError> {
     let mut stored = StoredInventory::read(client, cluster).await?;
     let mut inventory = stored.inventory.clone();
+    creations::settle(client, &mut inventory).await;
     inventory.enter_epoch(epoch, manifests.objects.iter().map(|(_, object)| object));
     let mut changed: Vec<_> =
         manifests.objects.iter().filter(|(_, object)| !inventory.has(object)).collect();
     changed.sort_by_key(|(_, object)| !FIRST_KINDS.contains(&object.name.kind.as_str()));
-    for (_, object) in &changed {
-        inventory.invalidate(&object.name);
+    let names: Vec<_> = changed.iter().map(|(_, object)| &object.name).collect();
+    for name in &names {
+        inventory.invalidate(name);
     }
+    creations::announce(client, &mut inventory, &names).await;
     if manifests.problems.is_empty() {
         inventory.invalidate_others(manifests.objects.iter().map(|(_, object)| object));
     }
