@@ -64,9 +64,12 @@ pub(super) fn check_writable(resource: &ManagedResource) -> io::Result<()> {
 fn create_parents(path: &Path) -> io::Result<()> {
     let missing: Vec<_> = path.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();
     for directory in missing.into_iter().rev() {
-        fs::create_dir(directory)?;
-        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
-        muster_files::sync_parent(directory)?;
+        // It gets its name last, because the mode of an existing directory is never changed.
+        let temporary = muster_files::temporary_path(directory);
+        fs::create_dir_all(&temporary)?;
+        fs::set_permissions(&temporary, fs::Permissions::from_mode(0o755))?;
+        muster_files::sync_directory(&temporary)?;
+        muster_files::rename_into_place(&temporary, directory)?;
     }
     Ok(())
 }
@@ -132,6 +135,16 @@ mod tests {
         assert_eq!(read(&file).unwrap(), None);
         let directory = ManagedResource::File(root.path().to_owned());
         assert!(read(&directory).unwrap_err().to_string().contains("no regular file"));
+    }
+
+    #[test]
+    fn a_directory_whose_creation_was_interrupted_is_completed() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("a");
+        muster_files::create_private_directory(&muster_files::temporary_path(&directory)).unwrap();
+        create_parents(&directory.join("file")).unwrap();
+        assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o755);
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
     }
 
     #[test]
