@@ -7,24 +7,27 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Name of the signal of Ctrl-C.
 pub(crate) const SIGINT: &str = "SIGINT";
 
-/// Handlers of SIGINT, SIGTERM and SIGHUP. Once they are installed, none of these ends this process by itself.
-pub(crate) struct TerminationSignals([Option<Signal>; 3]);
+/// Handlers of SIGINT, SIGTERM, SIGHUP and SIGQUIT. Once they are installed, none of these ends this process by itself.
+pub(crate) struct TerminationSignals([Option<Signal>; 4]);
 
 impl TerminationSignals {
-    /// A SIGTERM or SIGHUP that was ignored when this program started stays ignored, as `nohup` demands.
+    /// Except for SIGINT, a signal that was ignored when this program started stays ignored, as `nohup` demands.
     pub(crate) fn install() -> Self {
         let handler = |kind| if is_ignored(kind) { None } else { signal(kind).ok() };
         let interrupt = signal(SignalKind::interrupt()).ok();
-        Self([interrupt, handler(SignalKind::terminate()), handler(SignalKind::hangup())])
+        let [terminate, hangup, quit] =
+            [SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()].map(handler);
+        Self([interrupt, terminate, hangup, quit])
     }
 
     /// Waits for one of them, and returns its name.
     pub(crate) async fn next(&mut self) -> &'static str {
-        let [interrupt, terminate, hangup] = &mut self.0;
+        let [interrupt, terminate, hangup, quit] = &mut self.0;
         tokio::select! {
             () = received(interrupt) => SIGINT,
             () = received(terminate) => "SIGTERM",
             () = received(hangup) => "SIGHUP",
+            () = received(quit) => "SIGQUIT",
         }
     }
 }

@@ -360,6 +360,18 @@ fn every_selected_node_is_asked_and_a_silent_one_does_not_hide_the_others() {
 }
 
 #[test]
+fn an_archive_reaches_the_nodes_that_run_however_long_the_wait_for_the_others_is() {
+    let user = TestUser::new();
+    let cluster = user.init();
+    let node = MockNode::start(&cluster);
+    std::fs::write(user.path("web.tar"), "an archive").unwrap();
+    let output = user.run_at(&[node.address], &["image", "import", "web.tar", "-n", "all"]);
+    assert_ne!(output.code, 0, "{output:?}");
+    let calls = cluster.received.lock().unwrap().calls.clone();
+    assert_eq!(calls.iter().filter(|call| *call == "import_images").count(), 2, "{output:?}");
+}
+
+#[test]
 fn a_snapshot_is_complete_or_absent() {
     let user = TestUser::new();
     let cluster = user.init();

@@ -229,7 +229,6 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
         ensure!(shown == written, "it cannot be applied again: {shown:?}");
         cluster.ctl(&["config", "confirm"])?.success()?;
         until_parameter(&cluster, &all, "80")?;
-        an_interrupted_edit_leaves_no_files(&cluster)?;
 
         cluster.ctl(&["config", "apply", "-f", &tried, "--try", "20s"])?.success()?;
         until_parameter(&cluster, &all, "81")?;
@@ -263,6 +262,24 @@ fn a_version_that_nobody_confirms_is_reverted_after_a_power_cut_and_on_a_node_th
     });
 }
 
+#[test]
+fn a_trial_and_its_confirmation_name_the_nodes_that_are_off() {
+    scenario("config-trial-off", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.kill("worker-1")?;
+        cluster.until_shown("members", "down")?;
+        let tried = write(&cluster, "tried.yaml", &document(81))?;
+        for line in [&format!("config apply -f {tried} --try 10m"), "config confirm"] {
+            let output = cluster.run(line)?;
+            ensure!(output.err.contains("worker-1"), "{line}: {output:?}");
+            output.success()?;
+        }
+        an_interrupted_edit_leaves_no_files(&cluster)
+    });
+}
+
 /// The bug: a closed terminal left the secrets in the temporary directory.
 fn an_interrupted_edit_leaves_no_files(cluster: &LabCluster) -> Result<()> {
     let (home, endpoint) = (cluster.operator.dir(), cluster.node("cp-1").host.ip().to_string());
@@ -270,9 +287,11 @@ fn an_interrupted_edit_leaves_no_files(cluster: &LabCluster) -> Result<()> {
     std::fs::create_dir(&temporary)?;
     // The test waits until its pipes are closed.
     let until_end = "exec >&- 2>&-; while test -e \"$1\" && kill -0 $PPID; do sleep 0.05; done";
-    for (signal, then, expected) in
-        [("HUP", until_end, "interrupted by SIGHUP"), ("INT", "exit 3", "ended with")]
-    {
+    for (signal, then, expected) in [
+        ("HUP", until_end, "interrupted by SIGHUP"),
+        ("QUIT", until_end, "interrupted by SIGQUIT"),
+        ("INT", "exit 3", "ended with"),
+    ] {
         let editor = write(cluster, "editor.sh", &format!("kill -{signal} $PPID; {then}"))?;
         let mut edit = cluster.operator.command("env");
         edit.arg("--default-signal")

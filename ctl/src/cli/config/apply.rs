@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_messages::operator::ConfirmConfigRequest;
+use muster_messages::operator::member::State;
+use muster_types::text::short_list;
 use serde::Serialize;
 
 use super::error::ApplyError;
@@ -13,10 +15,10 @@ use super::review::review_and_apply;
 use super::upload::send_all;
 use crate::cli::candidates;
 use crate::cli::config_files as files;
-use crate::cli::failure::CommandFailure;
+use crate::cli::failure::{CommandFailure, summary};
 use crate::cli::secret_sources::{SecretSources, SecretsOption};
 use crate::client::ApiClient;
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, print_notice};
 
 /// Make a file, or a directory of files, the configuration of the cluster
 #[derive(Debug, Args)]
@@ -104,7 +106,25 @@ impl Confirm {
         };
         let message = ConfirmConfigRequest { version };
         api.confirm_config(what, message).await?;
+        warn_of_silent_nodes(api, version).await;
         Ok(out.show(&Confirmed { version })?)
+    }
+}
+
+/// A node that is off has not tried the version, and one that the version has cut off gets it again.
+async fn warn_of_silent_nodes(api: &mut ApiClient, version: u64) {
+    let members = match api.list_members_for("find the nodes that are off").await {
+        Ok(reply) => reply.members,
+        Err(error) => return print_notice(&format!("warning: {}", summary(&error))),
+    };
+    let silent =
+        members.into_iter().filter(|one| matches!(one.state(), State::Suspect | State::Down));
+    let names: Vec<_> = silent.map(|member| member.name).collect();
+    if !names.is_empty() {
+        print_notice(&format!(
+            "warning: no answer from {}; a node that returns gets version {version} without a trial",
+            short_list(&names)
+        ));
     }
 }
 

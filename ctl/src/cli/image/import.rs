@@ -131,27 +131,15 @@ impl Archive {
         nodes: &mut Vec<String>,
         progress: &mut ProgressDisplay,
     ) -> Result<Vec<(String, CallError)>, CommandFailure> {
-        let (what, size, mut failures) = ("send the archive", self.size, Vec::new());
+        let (size, mut failures) = (self.size, Vec::new());
         for offset in self.offsets() {
             let (archive, body) = (self.digest.clone(), self.read(offset)?);
             let sent = offset + body.len() as u64;
-            let request =
-                UploadImageChunkRequest { archive, size, offset, body, nodes: nodes.clone() };
-            let reply = api.upload_image_chunk(what, request).await?;
-            for failure in reply.failures {
-                let (endpoint, message) = (api.endpoint().to_owned(), failure.reason);
-                let error = if failure.silent {
-                    CallError::SilentNode { what, message }
-                } else {
-                    CallError::Failed {
-                        what,
-                        code: tonic::Code::FailedPrecondition,
-                        endpoint,
-                        message,
-                    }
-                };
-                nodes.retain(|node| *node != failure.node);
-                failures.push((failure.node, error));
+            let chunk = UploadImageChunkRequest { archive, size, offset, body, nodes: Vec::new() };
+            failures.extend(send_chunk(api, chunk.clone(), nodes).await?);
+            // The wait for many nodes that are off can outlast the uploads on the others. A first chunk begins those again.
+            if offset == 0 && !failures.is_empty() && !nodes.is_empty() {
+                failures.extend(send_chunk(api, chunk, nodes).await?);
             }
             if nodes.is_empty() {
                 break;
@@ -162,6 +150,28 @@ impl Archive {
         }
         Ok(failures)
     }
+}
+
+/// Sends a chunk to the nodes. Removes those that fail from the list, and returns their errors.
+async fn send_chunk(
+    api: &mut ApiClient,
+    chunk: UploadImageChunkRequest,
+    nodes: &mut Vec<String>,
+) -> Result<Vec<(String, CallError)>, CallError> {
+    let what = "send the archive";
+    let request = UploadImageChunkRequest { nodes: nodes.clone(), ..chunk };
+    let mut failures = Vec::new();
+    for failure in api.upload_image_chunk(what, request).await?.failures {
+        let (endpoint, message) = (api.endpoint().to_owned(), failure.reason);
+        let error = if failure.silent {
+            CallError::SilentNode { what, message }
+        } else {
+            CallError::Failed { what, code: tonic::Code::FailedPrecondition, endpoint, message }
+        };
+        nodes.retain(|node| *node != failure.node);
+        failures.push((failure.node, error));
+    }
+    Ok(failures)
 }
 
 impl Import {
