@@ -1,6 +1,6 @@
 //! The inventory learns of a creation before it is made, because the pass may end before it can record one.
 
-use muster_kubernetes_objects::{FieldManager, ManagedObject};
+use muster_kubernetes_objects::{FieldManager, ManagedObject, VersionInfo};
 use muster_types::error::chain;
 use muster_types::kubernetes::ObjectName;
 use tracing::debug;
@@ -9,35 +9,56 @@ use super::discovery::Discovery;
 use super::inventory::Inventory;
 use crate::api::{ApiError, KubernetesApiClient};
 
-/// Records the objects that an earlier pass has announced and created, and forgets the other announcements.
-pub(super) async fn settle(client: &mut KubernetesApiClient, inventory: &mut Inventory) {
+/// Records the objects that an earlier pass has announced and created, and forgets the other announcements. That of an
+/// object which cannot be read stays.
+pub(super) async fn settle(
+    client: &mut KubernetesApiClient,
+    inventory: &mut Inventory,
+) -> Result<(), ApiError> {
     let is_ours = |one: &FieldManager| one.manager == "musterd" && one.operation == "Apply";
-    let mut discovery = Discovery::default();
-    for name in inventory.announced() {
-        match find(client, &mut discovery, &name).await {
-            Ok(found) => {
-                let applied = found.filter(|one| one.metadata.managed_fields.iter().any(is_ours));
-                inventory.settle(&name, applied.map(|one| one.metadata.uid));
-            }
-            // The announcement stays for the next pass.
-            Err(error) => debug!(object = %name, error = chain(&error), "cannot read an object"),
-        }
+    for (name, found) in find_all(client, inventory.announced()).await? {
+        let applied = found.filter(|one| one.metadata.managed_fields.iter().any(is_ours));
+        inventory.settle(&name, applied.map(|one| one.metadata.uid));
     }
+    Ok(())
 }
 
 /// Announces those of the objects that are absent.
 pub(super) async fn announce(
     client: &mut KubernetesApiClient,
     inventory: &mut Inventory,
-    names: &[&ObjectName],
-) {
-    let mut discovery = Discovery::default();
-    for name in names {
-        // The application of the object reports an error.
-        if matches!(find(client, &mut discovery, name).await, Ok(None)) {
-            inventory.announce(name);
+    names: Vec<ObjectName>,
+) -> Result<(), ApiError> {
+    for (name, found) in find_all(client, names).await? {
+        if found.is_none() {
+            inventory.announce(&name);
         }
     }
+    Ok(())
+}
+
+/// Omits the objects that cannot be read; their application reports that. Fails if the API as a whole does not answer.
+async fn find_all(
+    client: &mut KubernetesApiClient,
+    names: Vec<ObjectName>,
+) -> Result<Vec<(ObjectName, Option<ManagedObject>)>, ApiError> {
+    let mut discovery = Discovery::default();
+    let mut silent_groups = Vec::new();
+    let mut all = Vec::new();
+    for name in names {
+        if silent_groups.contains(&name.api_version) {
+            continue;
+        }
+        match find(client, &mut discovery, &name).await {
+            Ok(found) => all.push((name, found)),
+            Err(ApiError::NoAnswer(_)) => {
+                client.get::<VersionInfo>("/version").await?;
+                silent_groups.push(name.api_version);
+            }
+            Err(error) => debug!(object = %name, error = chain(&error), "cannot read an object"),
+        }
+    }
+    Ok(all)
 }
 
 async fn find(

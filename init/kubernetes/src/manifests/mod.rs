@@ -74,6 +74,7 @@ struct Pass<'a> {
     client: &'a mut KubernetesApiClient,
     read: TextReader<'a>,
     discovery: Discovery,
+    stored: StoredInventory,
     inventory: Inventory,
     problems: ManifestProblems,
     /// The manifests define kinds, which the API serves only a moment later.
@@ -93,16 +94,16 @@ pub async fn reconcile(
 ) -> Result<ManifestProblems, ApiError> {
     let mut stored = StoredInventory::read(client, cluster).await?;
     let mut inventory = stored.inventory.clone();
-    creations::settle(client, &mut inventory).await;
+    creations::settle(client, &mut inventory).await?;
     inventory.enter_epoch(epoch, manifests.objects.iter().map(|(_, object)| object));
     let mut changed: Vec<_> =
         manifests.objects.iter().filter(|(_, object)| !inventory.has(object)).collect();
     changed.sort_by_key(|(_, object)| !FIRST_KINDS.contains(&object.name.kind.as_str()));
-    let names: Vec<_> = changed.iter().map(|(_, object)| &object.name).collect();
+    let names: Vec<_> = changed.iter().map(|(_, object)| object.name.clone()).collect();
     for name in &names {
         inventory.invalidate(name);
     }
-    creations::announce(client, &mut inventory, &names).await;
+    creations::announce(client, &mut inventory, names).await?;
     if manifests.problems.is_empty() {
         inventory.invalidate_others(manifests.objects.iter().map(|(_, object)| object));
     }
@@ -113,10 +114,17 @@ pub async fn reconcile(
     }
     let problems = manifests.problems.clone();
     let defines_kinds = manifests.objects.iter().any(|(_, object)| object.name.kind == DEFINITION);
-    let mut pass =
-        Pass { client, read, discovery: Discovery::default(), inventory, problems, defines_kinds };
+    let mut pass = Pass {
+        client,
+        read,
+        discovery: Discovery::default(),
+        stored,
+        inventory,
+        problems,
+        defines_kinds,
+    };
     let result = pass.run(&changed, manifests).await;
-    stored.write(pass.client, &pass.inventory).await?;
+    pass.stored.write(pass.client, &pass.inventory).await?;
     result.map(|()| pass.problems)
 }
 
@@ -222,6 +230,11 @@ impl Pass<'_> {
             .ok_or(ChangeError::UnknownKind)?;
         let present = self.client.find::<AnyObject>(&path).await?.map(|found| found.metadata.uid);
         let mut is_new = present.is_none();
+        if !is_new && self.inventory.announced().contains(&object.name) {
+            // Somebody else has created it meanwhile. Once it is applied, the announcement would claim it.
+            self.inventory.settle(&object.name, None);
+            self.stored.write(self.client, &self.inventory).await?;
+        }
         let AnyObject { metadata } =
             match (self.client.send(WriteVerb::Apply, &path, text).await, present) {
                 // Most of a Job cannot be changed.
