@@ -66,7 +66,8 @@ fn create_parents(path: &Path) -> io::Result<()> {
     for directory in missing.into_iter().rev() {
         // It gets its name last, because the mode of an existing directory is never changed.
         let temporary = muster_files::temporary_path(directory);
-        fs::create_dir_all(&temporary)?;
+        fs::remove_dir(&temporary).ok(); // the creation reports anything that stays
+        fs::create_dir(&temporary)?;
         fs::set_permissions(&temporary, fs::Permissions::from_mode(0o755))?;
         muster_files::sync_directory(&temporary)?;
         muster_files::rename_into_place(&temporary, directory)?;
