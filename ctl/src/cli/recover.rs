@@ -128,6 +128,9 @@ struct Node {
     etcd_problem: Option<String>,
     /// Time of the last command in its Raft log. It was in touch then.
     changed_at: Option<String>,
+    /// The cluster was recovered without it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    missed_recovery: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -161,6 +164,7 @@ impl From<wire::NodeInventory> for Node {
             etcd: node.etcd.map(end),
             etcd_problem: non_empty(node.etcd_problem),
             changed_at: clock::rfc3339(node.changed_ms),
+            missed_recovery: node.history.is_some_and(|history| history.missed_recovery),
         }
     }
 }
@@ -239,7 +243,12 @@ impl Inventory {
         });
         let rollout = plan.pauses_rollout.then(|| "Pause the running rollout.".to_owned());
         let etcd = etcd.chain(unreadable).chain(plan.revision_step().map(str::to_owned));
-        removal.into_iter().chain(raft).chain(etcd).chain(rollout).collect()
+        let undone = self.nodes.iter().any(|node| node.missed_recovery).then(|| {
+            "Undo an earlier recovery, which these nodes have missed. Its survivors stop, if they still run.\n  \
+             Lost: every change and write since that recovery."
+                .to_owned()
+        });
+        undone.into_iter().chain(removal).chain(raft).chain(etcd).chain(rollout).collect()
     }
 }
 

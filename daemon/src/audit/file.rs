@@ -161,11 +161,9 @@ impl AuditFile {
         let Some(timeline) = export.timeline.filter(|_| export.timeline != self.timeline) else {
             return Ok(true);
         };
-        if export.timeline < self.timeline {
-            return Ok(false);
-        }
-        let reused =
-            export.recovered_index.filter(|it| self.timeline.is_some() && *it <= self.written);
+        // An earlier one is that of a restored state directory.
+        let is_later = self.timeline.is_some_and(|known| known < timeline);
+        let reused = export.recovered_index.filter(|it| is_later && *it <= self.written);
         if let Some(index) = reused {
             muster_files::replace(&self.cursor, b"0", 0o600)?;
             self.write(&other_timeline(index, export.time))?;
@@ -276,12 +274,18 @@ impl AuditSource {
             Self::ControlPlane(endpoint, trust) => {
                 sleep(POLL_INTERVAL).await;
                 // An older control-plane node would take the call for an attack.
-                status.reader().cluster_view().filter(|view| view.feature_level >= FETCH_LEVEL)?;
+                let view = status
+                    .reader()
+                    .cluster_view()
+                    .filter(|view| view.feature_level >= FETCH_LEVEL)?;
                 let peer = *trust.borrow().control_plane().choose(&mut rand::rng())?.0;
                 let mut client = NodeClient::new(endpoint.channel(peer));
                 let reply =
                     timeout(RETRY_DELAY, client.fetch_audit(FetchAuditRequest { after: after.0 }));
-                decode(&reply.await.ok()?.ok()?.into_inner().export, "audit entries").ok()
+                let export: AuditExport =
+                    decode(&reply.await.ok()?.ok()?.into_inner().export, "audit entries").ok()?;
+                // Around a recovery, the nodes have different logs.
+                export.timeline.is_none_or(|it| it.0 == view.timeline).then_some(export)
             }
         }
     }
@@ -386,7 +390,7 @@ mod tests {
 
     /// The bug: the file lacked the entries whose indexes the lost ones had.
     #[test]
-    fn the_file_follows_a_recovery_and_ignores_the_lost_nodes() {
+    fn the_file_follows_a_recovery_and_a_restored_state_directory() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit.jsonl");
         let [mut lost, mut survivor] = [(); 2].map(|()| TestReplica::founded(1));
@@ -408,8 +412,8 @@ mod tests {
         act(&mut lost, "late");
         copy(&|after| lost.state.export_audit(after));
         let found = subjects(&path);
-        assert_eq!([&found[1], &found[3]], ["lost", "recovery"]);
-        assert_eq!(found.len(), 4, "{found:?}");
+        assert_eq!([&found[1], &found[3], &found[4]], ["lost", "recovery", "late"]);
+        assert_eq!(found.len(), 5, "{found:?}");
     }
 
     #[test]

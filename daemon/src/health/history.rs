@@ -39,7 +39,7 @@ fn stopped(name: &str, status: &HistoryStatus) -> Option<Finding> {
             "the cluster was recovered without {name}, which serves nothing; use the survivors as `--endpoint`; \
              only if they are gone for good, `musterctl recover` continues from here"
         );
-        return Some(Finding::on(name, text).with_next("recover"));
+        return Some(Finding::on(name, text).with_next("status"));
     }
     let text = format!(
         "etcd was replaced without {name}, which has stopped its member; it continues once it reaches the \
@@ -169,6 +169,34 @@ mod tests {
             other: changes(*other),
         };
         HistoryStatus { forks: forks.iter().map(fork).collect(), ..HistoryStatus::default() }
+    }
+
+    #[test]
+    fn a_node_is_named_until_it_has_seen_the_recovery() {
+        use muster_messages::operator::NodeStatusReply;
+        use muster_state::command::RecoverCluster;
+        use muster_state::fixtures::{ADMIN, TestReplica, by, id};
+
+        let mut replica = TestReplica::with_etcd(3);
+        replica.done(muster_state::Command::Recover(RecoverCluster {
+            timeline: muster_types::Timeline(1),
+            survivors: [id(1)].into(),
+            lost: [id(2), id(3)].into(),
+            etcd_source: Some(id(1)),
+            by: by(ADMIN),
+        }));
+        let mut inputs = HealthInputs::new(&replica.state, UnixMillis::default());
+        for (name, timeline) in [("behind", Some(0)), ("current", Some(1)), ("older-version", None)]
+        {
+            inputs.nodes.push(NodeStatusReply {
+                name: name.to_owned(),
+                timeline,
+                ..Default::default()
+            });
+        }
+        let RuleOutcome::Checked(found) = findings(&inputs) else { panic!() };
+        let named: Vec<_> = found.iter().map(|finding| finding.node.as_deref()).collect();
+        assert_eq!(named, [Some("behind")]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use muster_gossip::{LivenessState, LivenessView};
 use muster_messages::operator as wire;
 use muster_state::command::{RecordEvent, RecoverCluster};
+use muster_state::etcd::EtcdMemberPhase;
 use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{ClusterState, Command, ObservedEvent, RolesVersion};
 use muster_types::backoff::Backoff;
@@ -269,13 +270,17 @@ impl HistoryGuard {
 
     /// Returns what the cluster has done without this node. `whole` is the state with its whole log.
     fn missed(&self, whole: &ClusterState, survey: &Survey) -> Option<Missed> {
+        // A node that joins, or was promoted, has nothing old to serve.
+        whole.birth()?;
         let latest = self.own.history.lock().latest.clone();
         if latest.supersedes(whole.timeline()) {
             return Some(Missed::Recovery(latest));
         }
         let is_replaced =
             survey.is_member_replaced || latest.has_restore_after(&self.group.state());
-        (is_replaced && !self.group.has_live_leader()).then_some(Missed::Restore)
+        let plan = self.group.state().etcd().node(&self.group.me()).cloned();
+        let has_member = plan.is_some_and(|plan| plan.phase != EtcdMemberPhase::Waiting);
+        (is_replaced && has_member && !self.group.has_live_leader()).then_some(Missed::Restore)
     }
 
     /// Keeps this node apart from those with another history.

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_messages::OperatorMethod;
 use muster_messages::node::{HistoryMark, SignedProgress};
 use muster_state::{AuditAction, AuditEntry, ClusterState, LogEnd};
 use muster_transport::endpoint::RpcCaller;
 use muster_types::error::chain;
 use muster_types::etcd::EtcdGeneration;
-use muster_types::{LogIndex, NodeId, NodeName, Role, Timeline, UnixMillis};
+use muster_types::{LogIndex, NodeId, NodeName, OperatorKey, Role, Timeline, UnixMillis};
 use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_units::units::etcd::{DataEnd, LogComparison, LogEntries, LogTail, NAME};
 use prost::Message as _;
@@ -23,6 +24,7 @@ use super::marker::WentBack;
 use super::step::{Changes, Position};
 use super::witness::{Memory, is_control_plane, own_chain};
 use crate::machine::state_dir::StateDir;
+use crate::process::clock;
 use crate::raft::RaftGroup;
 use crate::raft::codec::{decode, encode};
 use crate::status::LocalNode;
@@ -60,8 +62,8 @@ pub(super) struct Report {
     pub(super) lost: Option<Timeline>,
     /// The latest epoch that it has heard of.
     pub(super) latest: Epoch,
-    /// An operator has chosen another history than the receiver's. Then only `chain` and `memory` are set as well.
-    pub(super) orders_giving_up: bool,
+    /// The operator who has chosen another history than the receiver's. Then only `chain` and `memory` are set as well.
+    pub(super) ordered_by: Option<OperatorKey>,
 }
 
 impl Report {
@@ -154,7 +156,7 @@ impl OwnHistory {
             is_starting: standing.surveys == 0,
             lost: notes.lost.filter(|lost| *lost >= state.timeline()),
             latest: notes.latest.clone(),
-            orders_giving_up: false,
+            ordered_by: None,
         };
         Ok(Self { report, whole, etcd })
     }
@@ -246,6 +248,22 @@ fn is_left_behind(state: &ClusterState, node: &NodeId, report: &Report) -> bool 
     state.is_removed(node) || (is_forgotten && state.was_recovered_by_operator())
 }
 
+/// Checks an order to give up by this node's own state: a restored sender may have missed the operator's removal.
+fn check_order(
+    own: &LocalNode,
+    state: &ClusterState,
+    operator: &OperatorKey,
+) -> Result<(), Status> {
+    if state.authorize(operator, OperatorMethod::Recover, None, clock::cluster_now(state)).is_err()
+    {
+        return Err(Status::permission_denied("this operator is no admin in its history"));
+    }
+    if own.history.lock().status.as_ref().is_none_or(|status| status.forks.is_empty()) {
+        return Err(Status::failed_precondition("it knows no other history"));
+    }
+    Ok(())
+}
+
 /// Has this node restart, and set its data aside.
 pub(super) async fn give_up(own: &LocalNode) -> Result<(), Status> {
     let state_dir = own.paths.state_dir.clone();
@@ -282,7 +300,8 @@ pub(crate) async fn answer(
     if is_left_behind(&group.state(), &caller.node_id, &other) {
         return Err(Status::permission_denied(""));
     }
-    if is_trusted && other.orders_giving_up {
+    if let Some(operator) = other.ordered_by.as_ref().filter(|_| is_trusted) {
+        check_order(own, &group.state(), operator)?;
         return give_up(own).await.map(|()| encode(&Answer::GivesUp));
     }
     let history = OwnHistory::read(own, &group).await?;

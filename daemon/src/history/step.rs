@@ -205,7 +205,7 @@ impl Facts<'_> {
     /// Returns true if this node has missed a recovery, and no node that answers can send it the log of that one.
     pub(super) fn is_left_behind(&self) -> bool {
         let Some(Missed::Recovery(epoch)) = &self.missed else { return false };
-        !self.same_history().any(|(_, peer)| peer.timeline >= epoch.timeline)
+        !self.same_history().any(|(_, peer)| peer.timeline >= epoch.chosen)
     }
 
     /// Returns true if every node that may have newer data has answered, and all have one history.

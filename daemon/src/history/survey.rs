@@ -11,7 +11,7 @@ use muster_messages::node::SignedProgress;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_transport::hello::HelloSession;
 use muster_types::error::chain;
-use muster_types::{NodeId, UnixMillis};
+use muster_types::{NodeId, OperatorKey, UnixMillis};
 use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Status;
@@ -149,12 +149,13 @@ pub(crate) async fn order_giving_up(
     own: &LocalNode,
     group: &RaftGroup,
     node: NodeId,
+    operator: OperatorKey,
 ) -> Result<(), Status> {
     if node == group.me() {
         return report::give_up(own).await;
     }
     let mut order = Report::bare(own);
-    order.orders_giving_up = true;
+    order.ordered_by = Some(operator);
     match timeout(ANSWER_TIMEOUT, call(own, node, &order)).await {
         Ok(Ok(Some(Answer::GivesUp))) => Ok(()),
         Ok(Ok(_)) => Err(Status::failed_precondition("it does not take the order from this node")),

@@ -103,14 +103,20 @@ pub(crate) async fn run(
         loop {
             turn = turn.wrapping_add(1);
             let trust = Arc::clone(&own.trust.borrow());
-            let count = trust.control_plane().count().max(1);
-            let peer = trust.control_plane().map(|(node, _)| *node).nth(turn % count);
-            // An older control plane would take the call for an attack.
-            if let Some(peer) = peer.filter(|_| own.status.is_worker_at(ONE_HISTORY)) {
-                exchange(&own, &trust_store, peer).await;
-            }
             let members = u32::try_from(trust.directory.len()).unwrap_or(u32::MAX);
             let is_close = workers(&trust).take(CLOSE_WITNESSES).any(|node| node == me);
+            let mut peers: Vec<_> = trust.control_plane().map(|(node, _)| *node).collect();
+            let first = turn % peers.len().max(1);
+            peers.rotate_left(first);
+            if is_close {
+                peers.truncate(1);
+            }
+            // An older control plane would take the call for an attack.
+            if own.status.is_worker_at(ONE_HISTORY) {
+                for peer in peers {
+                    exchange(&own, &trust_store, peer).await;
+                }
+            }
             drop(trust);
             sleep(if is_close { CLOSE_INTERVAL } else { INTERVAL + INTERVAL_PER_MEMBER * members })
                 .await;
@@ -127,8 +133,8 @@ async fn exchange(own: &LocalNode, trust_store: &TrustStore, peer: NodeId) {
         Ok(Ok(reply)) => {
             let memory = Memory::verify(reply.get_ref(), &own.trust.borrow());
             own.history.lock().witnessed = reply.into_inner();
-            if let Some(Memory { epoch, .. }) = memory.filter(|it| it.epoch.is_chosen) {
-                trust_store.raise_timeline(epoch.timeline).await;
+            if let Some(Memory { epoch, .. }) = memory {
+                trust_store.raise_timeline(epoch.chosen).await;
             }
         }
         Ok(Err(status)) => debug!(peer = %peer.short(), %status, "no record of progress"),

@@ -49,7 +49,7 @@ async fn wait_for_twin(node: &LocalNode, me: NodeId, former: &[SocketAddr]) -> T
         if !suspects.is_empty()
             && let Some(twin) =
                 (TwinSearch { endpoint, directory, me, instance }).find(&suspects).await
-            && twin.outranks(&node.presence, node.role)
+            && twin.outranks(&node.present_now(), node.role)
         {
             return twin;
         }

@@ -1,6 +1,7 @@
 //! Finds a *twin*: another machine that runs with this member's key. Only a handshake with that key counts, so no
 //! record of an earlier start can cause a false alarm. It all uses `muster-hello/1`, whose sessions replace no other.
 
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,9 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
 /// Workers that are asked in their place.
 const MAX_ASKED_WORKERS: usize = 8;
 
+/// Difference of two starts up to which their clocks decide: more than an answer takes.
+const CLOSE_STARTS_MS: u64 = 5_000;
+
 /// Another running instance of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Twin {
@@ -50,10 +54,14 @@ impl Twin {
     /// Returns true if a running instance must leave the identity to this twin. Both come to the same result. Of a
     /// control-plane node the earlier one stays, wherever it runs: it has the newer data.
     pub(crate) fn outranks(&self, own: &Presence, role: Role) -> bool {
+        let Some(twin) = &self.presence else { return false };
+        // A machine that returns may have a wrong clock. But the times of two close starts depend on who asks.
+        let are_apart = twin.running_ms.abs_diff(own.running_ms) > CLOSE_STARTS_MS;
         let rank = |one: &Presence| {
-            (role == Role::Worker && !one.is_at_home, one.started_ms, one.instance)
+            let age = Reverse(if are_apart { one.running_ms } else { 0 });
+            (role == Role::Worker && !one.is_at_home, age, one.started_ms, one.instance)
         };
-        self.presence.is_some_and(|twin| rank(&twin) < rank(own))
+        rank(twin) < rank(own)
     }
 }
 
@@ -217,7 +225,7 @@ mod tests {
     }
 
     const fn presence(is_at_home: bool, started_ms: i64, instance: u64) -> Presence {
-        Presence { instance, started_ms, is_at_home }
+        Presence { instance, started_ms, is_at_home, running_ms: 0 }
     }
 
     #[test]
@@ -235,6 +243,14 @@ mod tests {
         }
         assert!(!twin(None).outranks(&all[3], Role::Worker), "an older version may be the copy");
         assert!(!twin(Some(all[0])).outranks(&all[3], Role::ControlPlane), "its disk is older");
+    }
+
+    #[test]
+    fn a_machine_that_returns_with_an_old_clock_gives_way() {
+        let running = Presence { running_ms: 60_000, ..presence(false, 9_000_000, 1) };
+        let returned = Presence { running_ms: 2_000, ..presence(true, 5, 2) };
+        assert!(twin(Some(running)).outranks(&returned, Role::ControlPlane));
+        assert!(!twin(Some(returned)).outranks(&running, Role::ControlPlane));
     }
 
     #[test]

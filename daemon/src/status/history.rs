@@ -61,8 +61,8 @@ impl HistoryNotes {
 #[serde(default)]
 pub(crate) struct Epoch {
     pub(crate) timeline: Timeline,
-    /// An operator has begun the timeline.
-    pub(crate) is_chosen: bool,
+    /// The timeline of an operator's last recovery.
+    pub(crate) chosen: Timeline,
     pub(crate) restored_revision: i64,
     /// The control plane at some time in it.
     pub(crate) control_plane: BTreeSet<NodeId>,
@@ -76,7 +76,7 @@ impl Epoch {
         }
         Self {
             timeline: state.timeline(),
-            is_chosen: state.was_recovered_by_operator(),
+            chosen: state.chosen_timeline(),
             restored_revision: state.restored_revision(),
             control_plane: state.control_plane_ids(),
         }
@@ -84,7 +84,7 @@ impl Epoch {
 
     /// Returns true if an operator has recovered the cluster after that timeline.
     pub(crate) fn supersedes(&self, timeline: Timeline) -> bool {
-        self.is_chosen && self.timeline > timeline
+        self.chosen > timeline
     }
 
     /// Returns true if it has a restore of etcd that `state` lacks.

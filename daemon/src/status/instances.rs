@@ -46,7 +46,7 @@ pub struct CallerInstances {
 /// Describes a start of `musterd` that happens now.
 pub(crate) fn new_presence() -> Presence {
     let started_ms = clock::now_millis().as_millis();
-    Presence { instance: rand::random::<u64>().max(1), started_ms, is_at_home: false }
+    Presence { instance: rand::random::<u64>().max(1), started_ms, ..Presence::default() }
 }
 
 #[derive(Debug)]

@@ -42,6 +42,7 @@ pub struct LocalNode {
     pub logs: Mutex<BTreeMap<&'static str, ProcessLog>>,
     /// This start of `musterd`, as another machine with its key sees it.
     pub presence: Presence,
+    pub started: std::time::Instant,
     /// Instances of members that called this node.
     pub instances: CallerInstances,
     /// The address from which another machine with this node's key has called it last.
@@ -76,6 +77,7 @@ impl LocalNode {
             orders: UnitOrders::default(),
             logs: Mutex::default(),
             presence: new_presence(),
+            started: std::time::Instant::now(),
             instances: CallerInstances::default(),
             calling_twin: watch::Sender::default(),
             history: SharedHistoryNotes::default(),
@@ -83,6 +85,12 @@ impl LocalNode {
             blanks: Vec::new(),
             config_file: std::path::PathBuf::new(),
         }
+    }
+
+    /// Returns `presence` as of now.
+    pub(crate) fn present_now(&self) -> Presence {
+        let running_ms = muster_types::time::whole_millis(self.started.elapsed());
+        Presence { running_ms, ..self.presence }
     }
 
     /// Returns the one thing that this node waits for; `None` if it is ready.

@@ -39,6 +39,9 @@ pub(super) struct Progress {
     eras: VecDeque<Era>,
     /// The timeline of the last recovery that the cluster has made by itself.
     pub(super) repaired: Timeline,
+    /// The timeline of the last operator's recovery before that one.
+    #[serde(skip_serializing_if = "crate::codec::is_default")]
+    pub(super) chosen: Timeline,
     /// The numbers below the timeline that no recovery of this history has had.
     #[serde(skip_serializing_if = "crate::codec::is_default")]
     pub(super) skipped_timelines: u64,
@@ -60,6 +63,11 @@ impl ClusterState {
     /// Returns true if an operator has begun this timeline, and so has given up the nodes that it lacks.
     pub fn was_recovered_by_operator(&self) -> bool {
         self.timeline() > self.progress.repaired
+    }
+
+    /// The timeline of an operator's last recovery; 0 for none.
+    pub fn chosen_timeline(&self) -> Timeline {
+        if self.was_recovered_by_operator() { self.timeline() } else { self.progress.chosen }
     }
 
     /// The era of the last command; `None` below feature level 7.

@@ -59,6 +59,8 @@ pub struct RecoveryPlan {
     /// The node that appends the command to its own log, and then is the only voter. `None` if a leader can
     /// commit it.
     pub raft_source: Option<NodeId>,
+    /// The timeline of a recovery that the survivors have heard of, and lack.
+    pub undone: Option<Timeline>,
 }
 
 impl RecoveryPlan {
@@ -66,7 +68,7 @@ impl RecoveryPlan {
     pub fn code(&self, state: &ClusterState) -> String {
         let RecoverCluster { survivors, lost, etcd_source, .. } = &self.command;
         // That of the command changes with the clock.
-        let timeline = state.timeline().next();
+        let timeline = self.undone.unwrap_or(state.timeline()).next();
         let cluster = state.birth().map(|birth| birth.cluster_id);
         let plan = (cluster, timeline, survivors, lost, etcd_source, self.raft_source);
         let sum = digest(&SHA256, &codec::encode(&plan));
@@ -98,7 +100,8 @@ pub fn decide_recovery(
     let lost = state.control_plane_ids().difference(&survivors).copied().collect();
     let command = RecoverCluster { timeline, survivors, lost, etcd_source, by };
     state.check_recover(&command)?;
-    Ok(Some(RecoveryPlan { command, raft_source }))
+    let undone = heard.filter(|heard| *heard > state.timeline());
+    Ok(Some(RecoveryPlan { command, raft_source, undone }))
 }
 
 /// Returns the survivor with the newest Raft log; `None` if Raft has a leader.
@@ -264,11 +267,12 @@ impl ClusterState {
         }
         self.check_recover(recover)?;
         self.progress.skipped_timelines += recover.timeline.0 - self.timeline.next().0;
+        let chosen = self.chosen_timeline();
         self.timeline = recover.timeline;
         if recover.by == AuditActor::Cluster
             && self.feature_level() >= super::feature_level::ONE_HISTORY
         {
-            self.progress.repaired = recover.timeline;
+            (self.progress.repaired, self.progress.chosen) = (recover.timeline, chosen);
         }
         self.pause_rollout(at);
         self.cancel_restore();

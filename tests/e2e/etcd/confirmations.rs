@@ -174,6 +174,27 @@ fn the_preview_of_a_stop_counts_a_lost_member() {
     });
 }
 
+/// The bug: etcd had no leader until the others had noticed that.
+#[test]
+fn the_leader_of_etcd_hands_over_before_its_removal() {
+    scenario("removed-leader", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_healthy()?;
+        let leader = crate::operators::etcd_leader(&cluster)?;
+        eventually("the removal", || {
+            cluster.run(&format!("node remove {leader} --yes"))?.success()
+        })?;
+        let mut logs = String::new();
+        for name in cluster.names().iter().filter(|name| **name != leader) {
+            let line = ["logs", "etcd", "-n", name, "--tail", "2000"];
+            logs += &eventually("etcd's log", || cluster.ctl_at(name, &line)?.success())?;
+        }
+        ensure!(logs.contains("received MsgTimeoutNow"), "no member was told to take over");
+        Ok(())
+    });
+}
+
 /// The bug: it answered, so it counted. But the other members reach it only through its `musterd`.
 #[test]
 fn a_member_behind_a_frozen_musterd_is_no_part_of_the_majority() {

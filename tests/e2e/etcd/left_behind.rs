@@ -104,6 +104,7 @@ fn a_second_recovery_from_a_node_that_missed_the_first_gets_a_later_timeline() {
 
         // The worker tells this one, which must still be able to continue.
         cluster.start("cp-3")?;
+        until_reported(&cluster, "cp-3", "the cluster was recovered without cp-3")?;
         confirm(&cluster, "cp-3", &plan_at(&cluster, "cp-3")?)?;
         until_followed(&cluster, "cp-3")?;
         until_voters(&cluster, &["cp-3"])

@@ -25,7 +25,7 @@ fn ask(cluster: &LabCluster, args: &[&str]) -> Result<Value> {
     cluster.ctl(&[args, &["-o", "json"]].concat())?.json()
 }
 
-fn etcd_leader(cluster: &LabCluster) -> Result<String> {
+pub(super) fn etcd_leader(cluster: &LabCluster) -> Result<String> {
     until("etcd to have one leader", HEALTHY, || {
         let status = ask(cluster, &["etcd", "status"]).map_err(|e| format!("{e:#}"))?;
         let leaders: Vec<_> =

@@ -30,7 +30,7 @@ pub(super) async fn answer(
         node.instances.record_hold(member, machine, Instant::now().into_std());
     }
     let mut report = TwinReport {
-        own: Some(node.presence),
+        own: Some(node.present_now()),
         addresses: address_strings(&addresses),
         ..TwinReport::default()
     };

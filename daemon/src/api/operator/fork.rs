@@ -107,10 +107,17 @@ impl OperatorContext {
                 |_| refusal(&format!("this node does not know {name}; ask it with --endpoint"));
             nodes.push(state.find(name).map_err(unknown)?.id);
         }
+        let operator =
+            *caller.actor.operator().ok_or_else(|| refusal("only an operator chooses"))?;
         // This node restarts when it gets the order.
         nodes.sort_by_key(|node| *node == self.group.me());
         for node in nodes {
-            let order = Box::pin(survey::order_giving_up(&self.operations.node, &self.group, node));
+            let order = Box::pin(survey::order_giving_up(
+                &self.operations.node,
+                &self.group,
+                node,
+                operator,
+            ));
             order.await.map_err(|error| {
                 let (why, name) = (error.message(), state.name_or_id(&node));
                 Status::failed_precondition(format!(

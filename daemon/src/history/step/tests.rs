@@ -134,7 +134,7 @@ fn a_node_that_was_demoted_after_all_images_has_no_log_to_wait_for() {
 /// A recovery that the nodes 1 and 2 have survived.
 fn recovered() -> Epoch {
     let control_plane = [id(1), id(2)].into();
-    Epoch { timeline: Timeline(7), is_chosen: true, restored_revision: 0, control_plane }
+    Epoch { timeline: Timeline(7), chosen: Timeline(7), restored_revision: 0, control_plane }
 }
 
 #[test]

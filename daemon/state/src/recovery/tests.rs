@@ -168,6 +168,9 @@ fn a_code_confirms_one_plan() {
     };
     assert_eq!(code(1, 9), code(1, 10));
     assert_ne!(code(1, 9), code(2, 9));
+    let informed = SurvivingNode { timeline: Timeline(7), ..survivor((1, 9), Some((2, 7))) };
+    let undoing = decide(&replica, [(1, informed)]).unwrap().unwrap();
+    assert_ne!(undoing.code(&replica.state), code(1, 9), "it undoes another recovery");
 }
 
 /// Returns a cluster of three at the feature level that has one history.
@@ -194,6 +197,14 @@ fn recoveries_that_know_nothing_of_each_other_get_different_timelines() {
     let timeline = next(&replica, 0, 5_000);
     replica.done(Command::Recover(RecoverCluster { timeline, ..sample() }));
     assert_eq!((replica.state.timeline(), replica.state.recoveries()), (timeline, 1));
+    let (by, lost) = (AuditActor::Cluster, BTreeSet::new());
+    replica.done(Command::Recover(RecoverCluster {
+        timeline: Timeline(6_000),
+        by,
+        lost,
+        ..sample()
+    }));
+    assert_eq!((replica.state.chosen_timeline(), replica.state.recoveries()), (timeline, 2));
     let (timeline, lost) = (Timeline(4_000), BTreeSet::new());
     let earlier = Command::Recover(RecoverCluster { timeline, lost, ..sample() });
     assert_eq!(replica.refused(earlier).kind, RefusalKind::Stale);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_tests::ctl::{binary, output_of};
 use muster_tests::disk_images::outlast_unnoticed_span;
 use muster_tests::healing::set_grace_period;
 use muster_tests::wait::always;
@@ -75,6 +76,27 @@ fn ensure_kept(observed: &ObservedCluster, node: &str, key: &str) -> Result<()> 
     observed.cluster.in_state(node, "find raft/set-aside-* -type f | grep -q .").map(drop)
 }
 
+/// So it is for an admin whom the newer side has removed since the image.
+fn an_admin_of_one_side_cannot_discard_the_other(observed: &ObservedCluster) -> Result<()> {
+    let cluster = &observed.cluster;
+    let path = |name: &str| cluster.operator.dir().join(name).display().to_string();
+    let as_bob = |args: &[&str]| {
+        let mut command = cluster.operator.client(binary("musterctl")?);
+        output_of(command.args(args).env("MUSTER_CONFIG", path("bobs-contexts")))
+    };
+    let (key_file, invitation) = (path("bob.key"), path("for-bob"));
+    let key = as_bob(&["operator", "keygen", &key_file])?.success()?;
+    let add =
+        ["operator", "add", "bob", "--key", key.trim(), "--role", "admin", "--out", &invitation];
+    cluster.ctl_at("cp-1", &add)?.success()?;
+    as_bob(&["context", "add", &invitation, "--key", &key_file])?.success()?;
+    let endpoint = cluster.node("cp-1").host.ip().to_string();
+    let refused =
+        as_bob(&["recover", "--keep", "cp-1", "--yes", "--endpoint", &endpoint])?.failure(1)?;
+    ensure!(refused.contains("no admin in its history"), "{refused}");
+    cluster.in_state("cp-2", "test ! -e went-back").map(drop)
+}
+
 #[test]
 fn an_operator_keeps_the_newer_data_of_one_node() {
     scenario("fork-keep-newer", |lab| {
@@ -87,6 +109,7 @@ fn an_operator_keeps_the_newer_data_of_one_node() {
         unconfirmed.failure(2)?;
         let unknown = observed.cluster.ctl_at("cp-1", &["recover", "--keep", "cp-9", "--yes"])?;
         ensure!(unknown.code != Some(0) && unknown.err.contains("cp-9"), "{unknown:?}");
+        an_admin_of_one_side_cannot_discard_the_other(&observed)?;
         observed.cluster.ensure_nothing_was_repaired()?;
 
         keep(&observed, "cp-2", "cp-1")?;
