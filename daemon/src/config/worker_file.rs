@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_config::{ConfigDocument, MAX_BYTES, scrub};
@@ -19,6 +19,7 @@ use muster_types::error::chain;
 use tracing::info;
 
 use crate::machine::node_paths::DEFAULT_CONFIG;
+use crate::machine::overwrite;
 
 /// Has the path of the file that `musterd install` has copied, if that had secrets.
 pub(crate) const SOURCE_FILE: &str = "/etc/muster/installed-from";
@@ -47,9 +48,7 @@ impl WorkerFile {
     /// Deletes the secrets. Returns a line for each file that still has some, with the remedy. Blocks.
     pub(super) fn scrub(&self) -> Vec<String> {
         let own = own_file();
-        let source =
-            fs::read_to_string(SOURCE_FILE).ok().filter(|_| self.path == Path::new(DEFAULT_CONFIG));
-        let source = source.map(|line| PathBuf::from(line.trim_end_matches('\n')));
+        let source = source_of(&self.path);
         let source = source.filter(|path| read_without_secrets(path).is_some()).map(|path| {
             format!("{}, which `musterd install` has copied; delete it there", path.display())
         });
@@ -80,6 +79,13 @@ impl WorkerFile {
             replace(own, &text).inspect(|()| info!("secrets deleted from node.yaml")).err()?;
         Some(format!("{shown} ({}); delete the token and the keys from the file", chain(&error)))
     }
+}
+
+/// Returns the file that `musterd install` has copied to this one, if that had secrets.
+pub(crate) fn source_of(config: &Path) -> Option<PathBuf> {
+    let line =
+        fs::read_to_string(SOURCE_FILE).ok().filter(|_| config == Path::new(DEFAULT_CONFIG))?;
+    Some(line.trim_end_matches('\n').into())
 }
 
 fn own_file() -> PathBuf {
@@ -135,12 +141,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let old = fs::File::options().write(true).open(path)?;
     muster_files::replace(path, text.as_bytes(), PRIVATE_MODE)?;
     // Its blocks would keep the secrets until they are used again. With another name it is somebody's copy.
-    let about = old.metadata()?;
-    if about.nlink() == 0 {
-        old.write_all_at(&vec![0; usize::try_from(about.len()).unwrap_or_default()], 0)?;
-        old.sync_data()?;
-    }
-    Ok(())
+    overwrite::wipe_unlinked(&old)
 }
 
 #[cfg(test)]

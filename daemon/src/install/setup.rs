@@ -19,6 +19,7 @@ use super::versions;
 use crate::config::worker_file::{SOURCE_FILE, scrub_copy, without_secrets};
 use crate::machine::node_paths::DEFAULT_CONFIG;
 use crate::machine::state_dir::StateDir;
+use crate::pki::imported_authorities;
 use crate::process::fatal::FatalError;
 use crate::startup::args::{Args, InstallOptions};
 use crate::startup::prepare::{self, CheckedStartup, ConfigFile, Mount, StartupBlocker, real_path};
@@ -100,7 +101,7 @@ pub fn install(
     }
     drop(lock);
     let followed = progress::follow(options.wait, was_installed, say);
-    if let Some(path) = &source {
+    if let Some(path) = source.as_ref().filter(|_| config.role == Role::Worker) {
         say(&scrub_source(path, checked.state_dir()));
     }
     followed
@@ -161,14 +162,15 @@ fn node_file(checked: &CheckedStartup, file: &ConfigFile, is_member: bool) -> St
     scrubbed.map_or_else(|| file.text().to_owned(), |text| text.to_string())
 }
 
-/// Returns the path of the given file, if it leaves secrets on a worker's disk.
+/// Returns the path of the given file, if it leaves secrets on a worker's disk, or keys of CAs on any node's.
 fn source_with_secrets(
     given: &Path,
     checked: &CheckedStartup,
     file: &ConfigFile,
 ) -> Option<PathBuf> {
-    let has_secrets =
-        checked.config().role == Role::Worker && without_secrets(file.text()).is_some();
+    let has_secrets = checked.config().role == Role::Worker
+        && without_secrets(file.text()).is_some()
+        || imported_authorities::has_any(checked.config());
     let path = fs::canonicalize(given).ok().filter(|_| has_secrets)?;
     (path.is_file() && path != Path::new(DEFAULT_CONFIG)).then_some(path)
 }

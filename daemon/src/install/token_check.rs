@@ -4,6 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use muster_messages::hello::RenewRequest;
+use muster_messages::hello::refusal::Reason;
+use muster_messages::hello::renew_reply::Outcome;
 use muster_pki::identity::IdentityKey;
 use muster_transport::endpoint::Endpoint;
 use muster_transport::hello::ProveError;
@@ -30,7 +33,6 @@ pub(super) fn is_known(membership: &NodeMembership, token: &NodeToken) -> Option
     });
     let answers =
         answers.inspect_err(|error| warn!(error = chain(&**error), "cannot ask the cluster"));
-    // A node that starts refuses every token.
     answers.ok()?.into_iter().filter_map(|answer| answer.ok()?).max()
 }
 
@@ -42,6 +44,11 @@ async fn ask(
     let session = endpoint.dial_hello(address).await;
     let session = session.inspect_err(|error| debug!(error = chain(error), "cannot dial a member"));
     let session = session.ok().filter(|session| session.node_id() == node)?;
+    // A node that starts refuses every token. Only one with a current state tells a stranger that it is no member.
+    let renewal = session.client().renew(RenewRequest::default()).await;
+    let is_current = renewal.is_ok_and(|reply| {
+        matches!(&reply.get_ref().outcome, Some(Outcome::Refused(why)) if why.reason() == Reason::NotAMember)
+    });
     match session.prove(&token.token).await {
         Ok(())
         | Err(
@@ -49,7 +56,7 @@ async fn ask(
             | ProveError::Undecided { .. }
             | ProveError::Redirected { .. },
         ) => Some(true),
-        Err(ProveError::Rejected { .. }) => Some(false),
+        Err(ProveError::Rejected { .. }) => is_current.then_some(false),
         Err(error) => {
             debug!(error = chain(&error), "a member cannot check the token");
             None

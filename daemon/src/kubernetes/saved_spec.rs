@@ -127,7 +127,7 @@ impl SavedSpec {
     }
 
     pub(super) fn delete(&self) -> io::Result<()> {
-        match fs::remove_file(&self.0) {
+        match crate::machine::overwrite::erase_file(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }

@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// Directory in the state directory, with a file of JSON for each unit. Fields are only added.
-const DIRECTORY: &str = "unit-settings";
+pub(crate) const DIRECTORY: &str = "unit-settings";
 
 /// The settings by the name of their unit.
 pub type SettingsByUnit = BTreeMap<&'static str, Arc<UnitSettings>>;
@@ -84,7 +84,7 @@ impl KeptSettings {
     pub async fn release(&self, unit: &'static str) {
         self.units.send_if_modified(|units| units.remove(unit).is_some());
         let path = path(&self.state_dir, unit);
-        let remove = move || log_removal(&path, fs::remove_file(&path));
+        let remove = move || log_removal(&path, super::overwrite::erase_file(&path));
         if let Err(error) = spawn_blocking(remove).await {
             warn!(unit, error = chain(&error), "cannot delete the former settings of a unit");
         }

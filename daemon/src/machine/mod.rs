@@ -9,4 +9,5 @@ pub mod kept_settings;
 pub(crate) mod last_start;
 pub mod membership_file;
 pub mod node_paths;
+pub(crate) mod overwrite;
 pub mod state_dir;

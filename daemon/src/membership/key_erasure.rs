@@ -1,19 +1,20 @@
 //! A removed control-plane node erases the cluster's keys, if its removal has ordered that. The file `removed` has the
 //! order, so an interrupted erasure is repeated at the next start, and no node starts from a part of its state.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use muster_files::PRIVATE_MODE;
 use muster_state::command::DeclareDestroyed;
 use muster_state::{AuditActor, ClusterState, Command};
 use muster_types::NodeId;
+use muster_units::units::etcd::dir::EtcdDir;
 use tonic::Status;
 
-use super::role_change::{entry_names, erase_for_demotion, erase_unit_keys};
-use crate::machine::state_dir::{
-    ETCD_BEFORE_RESTORE, ETCD_BEFORE_ROLLOUT, REMOVED, SNAPSHOTS, StateDir, WORKER_ENTRIES,
-};
+use super::node_reset::shred;
+use super::role_change::{entry_names, erase_unit_keys};
+use crate::machine::kept_settings;
+use crate::machine::state_dir::{REMOVED, StateDir};
 use crate::process::fatal::FatalError;
 use crate::raft::RaftGroup;
 use crate::raft::grpc_status::unavailable;
@@ -22,12 +23,11 @@ use crate::raft::grpc_status::unavailable;
 const ORDERED: &str = "erase-keys";
 const CONFIRMED: &str = "erased";
 
-/// Earlier data of etcd. They have no key of a CA, and no other node may have them.
-const BACKUPS: [&str; 4] =
-    [SNAPSHOTS, ETCD_BEFORE_ROLLOUT, ETCD_BEFORE_RESTORE, "etcd-before-recovery.snapshot"];
+/// Entries of the state directory that have keys, besides the stores.
+const WITH_KEYS: [&str; 2] = ["before-migration", kept_settings::DIRECTORY];
 
-/// Beginning of the names of such data in etcd's directory: the losing side of a fork, or a member that has differed.
-const SET_ASIDE: &str = "set-aside";
+/// Entries of etcd's directory that go, besides the data of the member.
+const OF_ETCD: [&str; 2] = ["tls", "restore"];
 
 /// Records the order. Blocks.
 ///
@@ -56,17 +56,20 @@ fn write(state_dir: &Path, line: &str) -> io::Result<()> {
     Ok(muster_files::replace(&state_dir.join(REMOVED), text.as_bytes(), PRIVATE_MODE)?)
 }
 
-/// Erases what a demotion erases, except for `in_use` and for backups. Returns the backups. Blocks.
-pub(crate) fn erase(state_dir: &Path, in_use: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
-    let etcd = StateDir::etcd_in(state_dir);
-    let mut backups = BACKUPS.map(|name| state_dir.join(name)).to_vec();
-    let set_aside = entry_names(&etcd)?.into_iter().filter(|name| name.starts_with(SET_ASIDE));
-    backups.extend(set_aside.map(|name| etcd.join(name)));
-    backups.retain(|path| path.symlink_metadata().is_ok());
-    let own = WORKER_ENTRIES.into_iter().chain([REMOVED]).map(|name| state_dir.join(name));
-    let kept: Vec<_> = own.chain(in_use.iter().chain(&backups).cloned()).collect();
-    erase_for_demotion(state_dir, &kept).and(erase_unit_keys(state_dir))?;
-    Ok(backups)
+/// Erases Muster's copies of the keys, and the member of etcd. Unlike a demotion, it leaves backups, data that were set
+/// aside and an admin's files: no other node may have them. Continues after a failure. Blocks.
+pub(crate) fn erase(state_dir: &Path) -> io::Result<()> {
+    let raft = erase_entries(&state_dir.join("raft"), |name| name != "lost+found");
+    let is_of_member = |name: &str| OF_ETCD.contains(&name) || EtcdDir::is_data(name.as_ref());
+    let etcd = erase_entries(&StateDir::etcd_in(state_dir), is_of_member);
+    let others = erase_entries(state_dir, |name| WITH_KEYS.contains(&name));
+    raft.and(etcd).and(others).and(erase_unit_keys(state_dir))
+}
+
+fn erase_entries(directory: &Path, goes: impl Fn(&str) -> bool) -> io::Result<()> {
+    let names = entry_names(directory)?;
+    let kept: Vec<_> = names.iter().map(String::as_str).filter(|name| !goes(name)).collect();
+    shred(directory, &kept)
 }
 
 /// On a control-plane node: records the confirmation of a removed node. Only one that got the order is believed.
@@ -105,15 +108,14 @@ mod tests {
             "etcd/g0/wal",
             "before-migration/raft/db",
         ];
-        let kept =
-            ["identity.key", "snapshots/1.db", "etcd/set-aside/db", "etcd/set-aside-1/g0/db"];
+        let kept = ["backup.db", "snapshots/1.db", "etcd/set-aside/db", "etcd/set-aside-1/g0/db"];
         for file in erased.iter().chain(&kept) {
             fs::create_dir_all(state.join(file).parent().unwrap()).unwrap();
             fs::write(state.join(file), "1").unwrap();
         }
         assert!(!is_ordered(state).unwrap());
         order(state).unwrap();
-        assert_eq!(erase(state, &[]).unwrap().len(), 3);
+        erase(state).unwrap();
         assert_eq!(erased.map(|file| state.join(file).exists()), [false; 5]);
         assert_eq!(kept.map(|file| fs::read(state.join(file)).unwrap()), [b"1"; 4]);
         assert!(is_ordered(state).unwrap(), "a power cut repeats it");

@@ -13,7 +13,6 @@ pub mod instance;
 pub(crate) mod key_erasure;
 pub mod new_identity;
 pub mod node_reset;
-mod overwrite;
 pub mod own_addresses;
 pub(crate) mod referral;
 pub mod report;

@@ -19,9 +19,9 @@ use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat2, syncfs,
 use rustix::io::Errno;
 use tracing::{info, warn};
 
-use super::overwrite;
 use crate::machine::chosen_name;
 use crate::machine::hooks::HookProgram;
+use crate::machine::overwrite;
 use crate::machine::state_dir::{NEW_IDENTITY, OWN_DISKS, RESET, StateDir};
 use crate::process::fatal::FatalError;
 
@@ -197,10 +197,25 @@ fn delete_state(state_dir: &Path) -> io::Result<()> {
 /// Overwrites the images, the containers and the files of pods. That takes long, and fills the thin disk of a clone.
 fn overwrite_pod_data(state_dir: &Path) {
     let images = StateDir::kubernetes_in(state_dir);
-    if images.exists() {
-        overwrite_files(&images, &[]);
-        overwrite_files(Path::new(KUBELET_DIR), &[]);
+    if !images.exists() {
+        return;
     }
+    if has_running_pods() {
+        // They would read zeros from their open files, and could write them to a volume.
+        warn!("containers still run, so the files of pods are deleted without being overwritten");
+        return;
+    }
+    overwrite_files(&images, &[]);
+    overwrite_files(Path::new(KUBELET_DIR), &[]);
+}
+
+/// The removal kills no container of another runtime, and a crash may have interrupted it.
+fn has_running_pods() -> bool {
+    let Ok(processes) = fs::read_dir("/proc") else { return true };
+    let mut groups = processes
+        .flatten()
+        .filter_map(|process| fs::read_to_string(process.path().join("cgroup")).ok());
+    groups.any(|group| group.contains("kubepods"))
 }
 
 /// Deletes kubelet's state, if this node has run it.

@@ -19,10 +19,11 @@ use muster_state::{
 };
 use muster_types::etcd::EtcdMemberId;
 use muster_types::{NodeId, NodeName};
-use muster_units::units::etcd::client::CallErrorKind;
+use muster_units::units::etcd::client::{AlarmKind, CallErrorKind};
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::debug;
+use tracing::warn;
 
 /// Time limit for a removal to wait for etcd, which changes its membership only with a leader. Its
 /// members must also have been connected for 5 s (etcd's `HealthInterval`).
@@ -48,8 +49,8 @@ impl MemberOperations for Operations {
     ) -> Result<NodeName, OperationError> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
         let plan = decide_removal(state, &evidence, &remove)?;
-        let remove =
-            RemoveMember { erases_keys: state.may_erase_keys(&evidence, &remove), ..remove };
+        let erases_keys = self.erases_keys(state, &evidence, &remove).await;
+        let remove = RemoveMember { erases_keys, ..remove };
         self.perform_removal(state, &remove, plan, None).await
     }
 }
@@ -93,7 +94,7 @@ impl Operations {
     ) -> Result<wire::RemoveNodeReply, OperationError> {
         let evidence = self.removal_evidence(state, &remove.node).await?;
         let plan = decide_removal(state, &evidence, remove)?;
-        let erases_keys = state.may_erase_keys(&evidence, remove);
+        let erases_keys = self.erases_keys(state, &evidence, remove).await;
         let remove = &RemoveMember { erases_keys, ..remove.clone() };
         let accepted = accepted_loss(state, &plan, request)?;
         let changes_etcd =
@@ -155,6 +156,24 @@ impl Operations {
             }
         }
         Ok(plan.name)
+    }
+
+    /// Returns true if a removal orders the node to erase its keys. Under a CORRUPT alarm, its member of etcd may be
+    /// the one that is right.
+    pub(crate) async fn erases_keys(
+        &self,
+        state: &ClusterState,
+        evidence: &QuorumEvidence,
+        remove: &RemoveMember,
+    ) -> bool {
+        if !state.may_erase_keys(evidence, remove) {
+            return false;
+        }
+        let Ok(Ok(raised)) = timeout(ETCD_TIMEOUT, Box::pin(self.alarms())).await else {
+            warn!("etcd does not list its alarms, so a node that is removed now keeps its keys");
+            return false;
+        };
+        raised.alarms.iter().all(|raised| raised.alarm != AlarmKind::Corrupt.to_string())
     }
 
     /// Collects the evidence for the removal of a node: the nodes that acknowledge Raft's leader and, if it

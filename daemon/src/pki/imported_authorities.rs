@@ -46,6 +46,11 @@ pub(crate) fn check(
     })
 }
 
+/// Returns true if the file imports a CA, and so has its key.
+pub(crate) fn has_any(config: &NodeConfig) -> bool {
+    read(config).next().is_some()
+}
+
 /// Returns the fingerprints, which all founders must have in common.
 pub(crate) fn birth_fields(config: &NodeConfig) -> impl Iterator<Item = (String, String)> {
     let authorities = read(config).filter_map(|(section, authority)| {

@@ -47,22 +47,21 @@ fn erase_keys(args: &Args, state_dir: &Path) -> Result<(), FatalError> {
         return Ok(());
     }
     let _lock = StateDir::lock(state_dir)?;
+    key_erasure::erase(state_dir).map_err(failed)?;
+    info!(
+        path = %state_dir.display(),
+        "this node has erased the cluster's keys and its member of etcd; backups and your own files stay there"
+    );
     let file = ConfigFile::read(&args.config)?;
-    let configs = prepare::in_either_role(args, &file)?;
-    let backups = key_erasure::erase(state_dir, &prepare::paths_in_use(args, &configs));
-    let backups = backups.map_err(failed)?;
-    info!("this node has erased the cluster's keys and its member of etcd");
-    if !backups.is_empty() {
-        warn!(?backups, "earlier data of etcd stay; delete them before you give the machine away");
-    }
     if let Err(error) = worker_file::delete_keys(&args.config, file.text()) {
         let path = args.config.display();
         warn!(%path, error = chain(&error), "the configuration keeps its keys; delete them from this machine");
-        if configs.iter().any(|config| imported_authorities::birth_fields(config).next().is_some())
-        {
-            // It has keys of CAs, so `health` must go on warning.
-            return Ok(());
-        }
+    }
+    let mut files = [args.config.clone()].into_iter().chain(worker_file::source_of(&args.config));
+    if let Some(path) = files.find(|path| has_authorities(args, path)) {
+        // `health` must go on warning.
+        warn!(path = %path.display(), "this file has keys of the CAs; delete them, and start musterd again");
+        return Ok(());
     }
     match confirm(state_dir) {
         Ok(()) => key_erasure::finish(state_dir).map_err(failed)?,
@@ -72,6 +71,14 @@ fn erase_keys(args: &Args, state_dir: &Path) -> Result<(), FatalError> {
         ),
     }
     Ok(())
+}
+
+/// Returns true for a valid `node.yaml` with imported CAs.
+fn has_authorities(args: &Args, path: &Path) -> bool {
+    // A FIFO keeps nothing.
+    let file = path.is_file().then(|| ConfigFile::read_source(path).ok()).flatten();
+    let configs = file.and_then(|file| prepare::in_either_role(args, &file).ok());
+    configs.iter().flatten().any(imported_authorities::has_any)
 }
 
 fn confirm(state_dir: &Path) -> Result<()> {

@@ -26,13 +26,12 @@ const BY_ID: &str = "/dev/disk/by-id";
 const BOOT_TYPES: [&str; 3] =
     ["c12a7328-f81f-11d2-ba4b-00a0c93ec93b", "21686148-6449-6e6f-744e-656564454649", "0xef"];
 
-/// UUIDs that boards have instead of their own. `muster-machine-id.service` of the initrd has them too.
-const PLACEHOLDER_UUIDS: [&str; 5] = [
+/// UUIDs that boards have instead of their own. `muster-machine-id.service` of the initrd has more. Another one here
+/// would end the patches that select a machine by it.
+const PLACEHOLDER_UUIDS: [&str; 3] = [
     "00000000-0000-0000-0000-000000000000",
     "ffffffff-ffff-ffff-ffff-ffffffffffff",
     "03000200-0400-0500-0006-000700080009",
-    "00020003-0004-0005-0006-000700080009",
-    "12345678-1234-5678-90ab-cddeefaabbcc",
 ];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,6 +268,6 @@ mod tests {
         let listed = unit.lines().filter_map(|line| {
             line.strip_prefix("ConditionFirmware=|smbios-field(product_uuid = ")?.strip_suffix(')')
         });
-        assert_eq!(listed.collect::<Vec<_>>(), PLACEHOLDER_UUIDS);
+        assert!(listed.collect::<Vec<_>>().starts_with(&PLACEHOLDER_UUIDS));
     }
 }

@@ -116,6 +116,7 @@ impl AddressFlags {
     const DUPLICATE: u8 = 0x08;
     const DEPRECATED: u8 = 0x20;
     const TENTATIVE: u8 = 0x40;
+    const PERMANENT: u8 = 0x80;
 
     fn any(&self, address: IpAddr, flags: u8) -> bool {
         self.0.get(&address).is_some_and(|known| known.flags & flags != 0)
@@ -197,16 +198,18 @@ fn classify(
     listed.iter().enumerate().map(address).collect()
 }
 
-/// Returns true for an address that is marked as floating, or has the form that keepalived and kube-vip give theirs,
-/// if the machine has its own in the same subnet. `DHCPv6` uses that form too, so it counts only for IPv4.
+/// Returns true for a floating address in a subnet in which the machine has its own. Unless it is marked, it must be a
+/// static /32 beside a lease: a cloud's own /32 beside a floating address has the same form otherwise.
 fn floats_in_own_subnet(
     (interface, address): &(String, AssignedAddress),
     listed: &[(String, AssignedAddress)],
     flags: &AddressFlags,
 ) -> bool {
-    let is_single = address.is_host() && address.address.is_ipv4();
+    let is_static = |address| flags.any(address, AddressFlags::PERMANENT);
+    let is_single = address.is_host() && address.address.is_ipv4() && is_static(address.address);
     listed.iter().any(|(name, own)| {
-        (flags.is_of_vrrp(address.address) || is_single && name == interface)
+        let is_beside_lease = is_single && name == interface && !is_static(own.address);
+        (flags.is_of_vrrp(address.address) || is_beside_lease)
             && !own.is_host()
             && !flags.is_of_vrrp(own.address)
             && own.network().is_some_and(|subnet| subnet.contains(address.address))
@@ -310,13 +313,18 @@ mod tests {
             ("br0", "10.0.0.1/24"),
         ];
         let expected = [
-            Local, Primary, Secondary, Floating, Primary, Local, Primary, Container, Container,
+            Local, Primary, Secondary, Secondary, Primary, Local, Primary, Container, Container,
             Primary,
         ];
         let found = kinds(&listed, &[("192.0.2.5", 0x81)]);
         assert_eq!(found.iter().map(|(_, kind)| *kind).collect::<Vec<_>>(), expected, "{found:?}");
         let found = kinds(&listed[1..3], &[("192.0.2.20", 0xa0)]);
         assert_eq!([found[0].1, found[1].1], [AddressKind::Expiring, Secondary]);
+        // A member leaves a /32 only for a lease.
+        for (own, expected) in [(0x00, Floating), (0x80, Secondary)] {
+            let flags = [("192.0.2.6", 0x80), ("192.0.2.20", own)];
+            assert_eq!(kinds(&[listed[3], listed[1]], &flags)[0].1, expected);
+        }
     }
 
     #[test]

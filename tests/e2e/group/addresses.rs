@@ -157,7 +157,10 @@ fn a_member_leaves_a_floating_address_once_the_machine_has_its_own() {
         )?;
         cluster.start_all()?;
         cluster.until_complete()?;
-        host.script(&format!("ip addr add {}/24 dev eth0", host.ip()))?;
+        host.script(&format!(
+            "ip addr add {}/24 dev eth0 valid_lft 3600 preferred_lft 3600",
+            host.ip()
+        ))?;
         until("the own address", Duration::from_mins(1), || {
             assert_addresses(&cluster).map_err(|error| error.to_string())
         })

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use muster_pki::token::Token;
 use muster_tests::ctl::{CommandOutput, output_of};
 use muster_tests::lab::run;
 use muster_tests::{ClusterPlan, LabCluster, eventually, installed, scenario};
@@ -119,13 +120,16 @@ fn install_refuses_another_cluster_with_the_same_name_and_admin() {
         };
         let created = cluster.run("token create --role worker -o json")?.json()?;
         let renewed = with_token(created["token"].as_str().context("no token")?);
-        let namesake = with_token(&muster_pki::token::Token::generate().expose());
+        let namesake = with_token(&Token::generate().expose());
         for is_running in [true, false] {
             check_install(&cluster, &own)?.success()?;
             check_install(&cluster, &renewed)?.success()?;
             let refusal = check_install(&cluster, &namesake)?.failure(78)?;
             ensure!(refusal.contains("belongs to another cluster"), "{refusal}");
             if is_running {
+                // Only the cluster can tell that a created token is not its own.
+                let foreign = with_token(&Token::generate_join_only().expose());
+                check_install(&cluster, &foreign)?.failure(78)?;
                 cluster.stop("cp-1")?;
             }
         }

@@ -84,7 +84,8 @@ fn a_node_that_answers_erases_its_keys_and_keeps_its_backups() {
         cluster.until_complete()?;
         cluster.etcd_put("key", VALUE)?;
         eventually("the value on cp-3", || has(&state, VALUE)?.then_some(()).context("absent"))?;
-        let backups = ["snapshots/1.db", "etcd/set-aside-1/db"].map(|name| state.join(name));
+        let backups =
+            ["snapshots/1.db", "etcd/set-aside-1/db", "own/backup.db"].map(|name| state.join(name));
         for backup in &backups {
             fs::create_dir_all(backup.with_file_name(""))?;
             fs::write(backup, "the only copy")?;
@@ -172,6 +173,24 @@ fn a_reset_leaves_no_data_of_etcd_on_the_disk() {
         until_ended(&mut cluster, "cp-3")?;
         ensure!(!has(&image, VALUE)?, "the disk still has the value");
         ensure!(warning(&cluster, "removed-node-keys")?.is_none());
+        Ok(())
+    });
+}
+
+/// Muster may not know which side of a difference is right.
+#[test]
+fn a_node_keeps_its_data_if_it_is_removed_under_a_corrupt_alarm() {
+    scenario("corrupt-removal", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(2))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.etcd_put("key", VALUE)?;
+        cluster.raise_etcd_alarm("cp-2", "CORRUPT")?;
+        let removed =
+            eventually("the removal", || cluster.run("node remove cp-2 --yes -o json")?.json())?;
+        until_ended(&mut cluster, "cp-2")?;
+        let state = cluster.node("cp-2").host.dir().join("state");
+        ensure!(removed["keys"] == "exposed" && has(&state, VALUE)?, "{removed}");
         Ok(())
     });
 }

@@ -57,7 +57,7 @@ impl OperatorContext {
         let member = members.into_iter().find(|member| member.id == node.to_string());
         // `musterctl` uses force only for a removal that has a loss.
         let remove = RemoveMember { force: plan.loss.is_some(), ..remove };
-        let erases_keys = state.may_erase_keys(&evidence, &remove);
+        let erases_keys = self.operations.erases_keys(&state, &evidence, &remove).await;
         Ok(wire::PlanRemovalReply { erases_keys, ..plan_message(&state, &evidence, plan, member) })
     }
 }

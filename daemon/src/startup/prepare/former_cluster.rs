@@ -1,6 +1,6 @@
 //! The start of a machine whose cluster has given way.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use muster_config::NodeConfig;
 use muster_types::Role;
@@ -15,7 +15,10 @@ use crate::startup::args::Args;
 /// Sets the state aside, except for the files that `node.yaml` names in either role. Blocks.
 pub fn leave_former_cluster(args: &Args, state_dir: &Path) -> Result<(), FatalError> {
     let file = ConfigFile::read(&args.config)?;
-    former_cluster::set_aside(state_dir, paths_in_use(args, &in_either_role(args, &file)?))
+    let configs = in_either_role(args, &file)?;
+    let in_use =
+        configs.iter().flat_map(|config| role_change::paths_of_config(config, &args.config));
+    former_cluster::set_aside(state_dir, in_use.collect())
 }
 
 /// Returns this machine's configuration for each role in which it is valid.
@@ -31,9 +34,4 @@ pub(crate) fn in_either_role(
         [Err(error), Err(_)] => Err(error),
         either => Ok(either.into_iter().flatten().collect()),
     }
-}
-
-/// Returns `node.yaml`, and the files that these configurations name.
-pub(crate) fn paths_in_use(args: &Args, configs: &[NodeConfig]) -> Vec<PathBuf> {
-    configs.iter().flat_map(|config| role_change::paths_of_config(config, &args.config)).collect()
 }

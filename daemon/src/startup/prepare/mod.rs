@@ -38,7 +38,7 @@ pub use wait::wait;
 use self::components::{find_etcd, version_problem};
 pub(crate) use self::config_file::ConfigFile;
 use self::config_file::Configured;
-pub(crate) use self::former_cluster::{in_either_role, paths_in_use};
+pub(crate) use self::former_cluster::in_either_role;
 pub(crate) use self::mounts::{Mount, mount_points, real_path};
 use self::name::{NameChoice, NameSources};
 use crate::etcd::restore::{self, EtcdRestoreSource};

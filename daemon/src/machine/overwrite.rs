@@ -1,7 +1,9 @@
 //! Overwrites a file before its deletion, which alone would leave the content readable on the disk.
 
 use std::ffi::CStr;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::path::Path;
+use std::{fs, io};
 
 use rustix::fs::{
     AtFlags, FileType, Mode, OFlags, ResolveFlags, SeekFrom, Stat, fstat, openat2, seek, statat,
@@ -17,7 +19,7 @@ fn is_own_file(about: &Stat) -> bool {
 }
 
 /// Writes zeros over an entry of a directory, if it is a regular file. Follows no link, and does not sync.
-pub(super) fn with_zeros(directory: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
+pub(crate) fn with_zeros(directory: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
     // To open a device may have effects.
     if !is_own_file(&statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?) {
         return Ok(());
@@ -32,20 +34,41 @@ pub(super) fn with_zeros(directory: BorrowedFd<'_>, name: &CStr) -> Result<(), E
     if !is_own_file(&fstat(&file)?) {
         return Ok(());
     }
-    let size = seek(&file, SeekFrom::End(0))?;
+    fill(file.as_fd())
+}
+
+/// Deletes a file, and then overwrites it. So no reader finds zeros after a crash.
+pub(crate) fn erase_file(path: &Path) -> io::Result<()> {
+    let file = fs::File::options().write(true).open(path)?;
+    fs::remove_file(path)?;
+    muster_files::sync_parent(path)?;
+    wipe_unlinked(&file)
+}
+
+/// Overwrites a file that has lost its last name.
+pub(crate) fn wipe_unlinked(file: &fs::File) -> io::Result<()> {
+    if fstat(file)?.st_nlink == 0 {
+        fill(file.as_fd())?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+fn fill(file: BorrowedFd<'_>) -> Result<(), Errno> {
+    let size = seek(file, SeekFrom::End(0))?;
     let zeros = vec![0; PIECE as usize];
     let mut at = 0;
     while at < size {
         // Holes are skipped: a sparse file may be larger than its disk.
-        at = match seek(&file, SeekFrom::Data(at)) {
+        at = match seek(file, SeekFrom::Data(at)) {
             Err(Errno::NXIO) => break,
             found => found?,
         };
-        let end = seek(&file, SeekFrom::Hole(at))?;
+        let end = seek(file, SeekFrom::Hole(at))?;
         while at < end {
             let length =
                 usize::try_from(end - at).map_or(zeros.len(), |left| left.min(zeros.len()));
-            at += pwrite(&file, &zeros[..length], at)? as u64;
+            at += pwrite(file, &zeros[..length], at)? as u64;
         }
     }
     Ok(())
