@@ -1,10 +1,28 @@
-//! Alarms of etcd, raised as etcd itself raises them.
+//! Faults of etcd: changed data, and alarms as etcd itself raises them.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::LabCluster;
+use crate::{LabCluster, eventually};
 
 impl LabCluster {
+    /// Flips a bit of this text in a node's database, which has no checksum of it. A running etcd has mapped the file.
+    pub fn flip_a_bit_in_etcd(&self, node: &str, text: &str) -> Result<()> {
+        let flipped = text.bytes().next().context("no text")? ^ 2;
+        eventually("the text in the database", || {
+            let script = format!("cd etcd/g*/member/snap; pwd; grep -abo '{text}' db");
+            let found = self.in_state(node, &script)?;
+            let (directory, places) = found.split_once('\n').context("no place")?;
+            let database = File::options().write(true).open(format!("{directory}/db"))?;
+            for place in places.lines().filter_map(|line| line.split(':').next()) {
+                database.write_all_at(&[flipped], place.parse()?)?;
+            }
+            Ok(())
+        })
+    }
+
     /// Raises NOSPACE or CORRUPT for the member on a node. Uses etcd's API, because `etcdctl` has no command for it.
     pub fn raise_etcd_alarm(&self, node: &str, alarm: &str) -> Result<()> {
         let members = self.ctl(&["etcd", "members", "-o", "json"])?.json()?;

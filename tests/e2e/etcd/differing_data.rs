@@ -1,30 +1,15 @@
 //! A member of etcd whose data differ from the others', and the CORRUPT alarm.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 
 use crate::restore::kept_on;
 
 pub(super) const VALUE: &str = "a value that occurs once";
 const ALL: [&str; 3] = ["cp-1", "cp-2", "cp-3"];
-
-/// Flips a bit of [`VALUE`] in a node's database, which has no checksum of it. A running etcd has mapped the file.
-pub(super) fn flip_a_bit(cluster: &LabCluster, node: &str) -> Result<()> {
-    eventually("the value in the database", || {
-        let script = format!("cd etcd/g*/member/snap; pwd; grep -abo '{VALUE}' db");
-        let found = cluster.in_state(node, &script)?;
-        let (directory, places) = found.split_once('\n').context("no place")?;
-        let database = fs::File::options().write(true).open(format!("{directory}/db"))?;
-        for place in places.lines().filter_map(|line| line.split(':').next()) {
-            database.write_all_at(b"c", place.parse()?)?;
-        }
-        Ok(())
-    })
-}
 
 pub(super) fn set_aside(cluster: &LabCluster, node: &str) -> PathBuf {
     cluster.node(node).host.dir().join("state/etcd/set-aside")
@@ -67,11 +52,11 @@ fn a_running_member_with_a_flipped_bit_is_replaced_once_and_then_stays_stopped()
         let put = cluster.etcdctl(&["put", "kept", VALUE, "-w", "json"])?.json()?;
         let revision = put["header"]["revision"].to_string();
         cluster.etcdctl(&["compact", "--physical", &revision])?.success()?;
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
         until_replaced(&cluster, "cp-2")?;
         cluster.until_shown("events", "etcd-differed")?;
 
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
         cluster.until_shown("health", "for the second time in a day")?;
         cluster.stop("cp-2")?;
         cluster.start("cp-2")?;
@@ -102,7 +87,7 @@ fn under_an_alarm_the_one_member_that_differs_is_set_aside_and_replaced() {
 
         // etcd names the member that differs from its leader, which may be a sound one.
         cluster.raise_etcd_alarm("cp-3", "CORRUPT")?;
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
         until_replaced(&cluster, "cp-2")
     });
 }
@@ -115,7 +100,7 @@ fn two_members_that_differ_take_no_write_and_neither_is_given_up() {
         cluster.until_complete()?;
         cluster.etcd_put("kept", VALUE)?;
         cluster.stop("cp-3")?;
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
         eventually("the alarm", || {
             let put = cluster.etcdctl(&["put", "served", "still"])?;
             ensure!(put.err.contains("corrupt cluster"), "{put:?}");
@@ -138,7 +123,7 @@ fn a_member_that_starts_with_other_data_serves_nothing_and_is_replaced() {
             Ok(())
         })?;
         cluster.stop("cp-2")?;
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
         cluster.start("cp-2")?;
         let first_answer = eventually("an answer of cp-2", || kept_on(&cluster, "cp-2"))?;
         ensure!(first_answer == VALUE, "cp-2 has served {first_answer:?}");
@@ -157,7 +142,7 @@ fn a_sound_member_starts_beside_a_wrong_one() {
             Ok(())
         })?;
         cluster.stop("cp-1")?;
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
         cluster.start("cp-1")?;
         until_replaced(&cluster, "cp-2")?;
         cluster.until_shown("logs etcd -n cp-1 --tail 5000", "found data inconsistency with peers")

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::{ClusterPlan, LabCluster, eventually, exclusive_scenario, until};
 
-use crate::differing_data::{self, flip_a_bit, set_aside};
+use crate::differing_data::{self, set_aside};
 use crate::restore::kept_on;
 
 const SIZE: u64 = 2 << 30;
@@ -109,7 +109,7 @@ fn a_wrong_member_of_a_large_etcd_is_replaced_and_compactions_spare_the_pauses()
                     etcdctl --command-timeout 60s put large/$key >/dev/null || exit 1; done";
         cluster.etcdctl_shell(fill)?.success()?;
         cluster.etcd_put("kept", differing_data::VALUE)?;
-        flip_a_bit(&cluster, "cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-2", differing_data::VALUE)?;
         until("the replacement", REPLACEMENT, || {
             set_aside(&cluster, "cp-2").exists().then_some(()).ok_or("it serves".to_owned())
         })?;

@@ -53,3 +53,4 @@ mod upgrade;
 mod uploads;
 mod verify;
 mod worst_day;
+mod wrong_member;
