@@ -12,9 +12,9 @@ use muster_services::node::node_client::NodeClient;
 use muster_state::feature_level::ONE_HISTORY;
 use muster_state::{ClusterState, Era, RolesVersion};
 use muster_transport::endpoint::ClusterTrust;
-use muster_types::{LogIndex, NodeId, PublicKey, Role};
+use muster_types::{LogIndex, NodeId, PublicKey, Role, Timeline};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
@@ -104,7 +104,9 @@ pub(crate) async fn run(
             turn = turn.wrapping_add(1);
             let trust = Arc::clone(&own.trust.borrow());
             let members = u32::try_from(trust.directory.len()).unwrap_or(u32::MAX);
-            let is_close = workers(&trust).take(CLOSE_WITNESSES).any(|node| node == me);
+            let timeline = trust_store.timeline();
+            let is_close = workers(&trust).take(CLOSE_WITNESSES).any(|node| node == me)
+                || !has_record_of(&own, timeline);
             let mut peers: Vec<_> = trust.control_plane().map(|(node, _)| *node).collect();
             let first = turn % peers.len().max(1);
             peers.rotate_left(first);
@@ -118,11 +120,17 @@ pub(crate) async fn run(
                 }
             }
             drop(trust);
-            sleep(if is_close { CLOSE_INTERVAL } else { INTERVAL + INTERVAL_PER_MEMBER * members })
-                .await;
+            let pause =
+                if is_close { CLOSE_INTERVAL } else { INTERVAL + INTERVAL_PER_MEMBER * members };
+            timeout(pause, trust_store.timeline_above(timeline)).await.ok(); // either begins the next round
         }
     };
     stop.run_until_cancelled(Box::pin(witness)).await;
+}
+
+fn has_record_of(own: &LocalNode, timeline: Timeline) -> bool {
+    let memory = decode::<Memory>(&own.history.lock().witnessed.record, "record of progress");
+    memory.is_ok_and(|memory| memory.roles.timeline >= timeline)
 }
 
 async fn exchange(own: &LocalNode, trust_store: &TrustStore, peer: NodeId) {

@@ -220,7 +220,7 @@ impl ClusterState {
         reset: Option<PowerAction>,
     ) {
         self.add_key_holder(node);
-        self.etcd.remove_node(node, self.feature_level());
+        self.etcd.remove_node(node, self.feature_level() < crate::feature_level::ONE_HISTORY);
         self.checkpoints.remove(node);
         self.roles.forget(node);
         self.members.remove(node, at, reset);

@@ -228,7 +228,7 @@ impl ClusterState {
         self.roles.demoted.insert(node, Demotion { index: at.index, etcd_generation });
         self.roles.node_files.remove(&node);
         self.add_key_holder(&node);
-        self.etcd.remove_node(&node, self.feature_level());
+        self.etcd.remove_node(&node, self.feature_level() < crate::feature_level::ONE_HISTORY);
         self.checkpoints.remove(&node);
         self.remove_from_rollout(at, &node, false);
         if let Some(member) = self.members.get_mut(&node) {

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use muster_tests::disk_images::outlast_unnoticed_span;
 use muster_tests::recovery::{confirm, plan_at};
 use muster_tests::{ClusterPlan, Lab, LabCluster, eventually, scenario};
 
@@ -100,6 +101,7 @@ fn a_second_recovery_from_a_node_that_missed_the_first_gets_a_later_timeline() {
         lab.heal()?;
         until_followed(&cluster, "cp-2")?;
         until_voters(&cluster, &["cp-2"])?;
+        outlast_unnoticed_span();
         cluster.kill("cp-2")?;
 
         // The worker tells this one, which must still be able to continue.

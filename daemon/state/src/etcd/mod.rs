@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use muster_types::etcd::{EtcdGeneration, EtcdMemberId, EtcdPeer, InitialClusterState};
-use muster_types::{ETCD_PEER_PORT, FeatureLevel, LogIndex, NodeId, Timeline};
+use muster_types::{ETCD_PEER_PORT, LogIndex, NodeId, Timeline};
 use serde::{Deserialize, Serialize};
 
 pub use change::EtcdChange;
@@ -264,7 +264,8 @@ impl EtcdPlan {
 
     /// Takes a removed node out of the plan and schedules the removal of its etcd member, if any. A
     /// waiting node that had a member before leaves its name, in case that member still exists.
-    pub(super) fn remove_node(&mut self, node: &NodeId, level: FeatureLevel) {
+    /// Below feature level 7, that name `counts_as_voter`.
+    pub(super) fn remove_node(&mut self, node: &NodeId, counts_as_voter: bool) {
         let Some(node_plan) = self.nodes.remove(node) else { return };
         if matches!(node_plan.phase, EtcdMemberPhase::Waiting)
             && node_plan.generation == EtcdGeneration::FIRST
@@ -272,7 +273,7 @@ impl EtcdPlan {
             return;
         }
         let has_no_vote = match node_plan.phase {
-            EtcdMemberPhase::Waiting => level >= super::feature_level::ONE_HISTORY,
+            EtcdMemberPhase::Waiting => !counts_as_voter,
             phase => matches!(phase, EtcdMemberPhase::Learner { .. }),
         };
         let removal = LeftoverMember {
