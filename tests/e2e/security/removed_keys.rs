@@ -181,7 +181,7 @@ fn a_reset_leaves_no_data_of_etcd_on_the_disk() {
 #[test]
 fn a_node_keeps_its_data_if_it_is_removed_under_a_corrupt_alarm() {
     scenario("corrupt-removal", |lab| {
-        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(2))?;
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         cluster.start_all()?;
         cluster.until_complete()?;
         cluster.etcd_put("key", VALUE)?;
