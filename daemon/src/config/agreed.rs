@@ -270,6 +270,7 @@ mod tests {
             muster_messages::node::ConfigFallback { version: 2, files: files("old"), left_ms: 5 };
         let tried = AgreedConfig::from(FetchConfigReply {
             version: 3,
+            timeline: None,
             files: files("new"),
             fallback: Some(fallback),
             merges_lists: true,

@@ -137,14 +137,14 @@ fn a_sound_member_starts_beside_a_wrong_one() {
     scenario("etcd-start-sound", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
         with_start_check(&mut cluster)?;
-        eventually("the value on cp-1", || {
-            ensure!(kept_on(&cluster, "cp-1")? == VALUE);
+        eventually("the value on cp-2", || {
+            ensure!(kept_on(&cluster, "cp-2")? == VALUE);
             Ok(())
         })?;
-        cluster.stop("cp-1")?;
-        cluster.flip_a_bit_in_etcd("cp-2", VALUE)?;
-        cluster.start("cp-1")?;
-        until_replaced(&cluster, "cp-2")?;
-        cluster.until_shown("logs etcd -n cp-1 --tail 5000", "found data inconsistency with peers")
+        cluster.stop("cp-2")?;
+        cluster.flip_a_bit_in_etcd("cp-1", VALUE)?;
+        cluster.start("cp-2")?;
+        until_replaced(&cluster, "cp-1")?;
+        cluster.until_shown("logs etcd -n cp-2 --tail 5000", "found data inconsistency with peers")
     });
 }

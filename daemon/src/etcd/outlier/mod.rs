@@ -291,7 +291,7 @@ impl OutlierController {
 
     /// Sets the data of a wrong member aside once it has stopped. The unit then reports them as lost.
     async fn replace(&mut self, state: &ClusterState, generation: EtcdGeneration) -> Result<()> {
-        if !matches!(self.seen.phase, UnitPhase::Refused | UnitPhase::Stopped) {
+        if self.seen.pid.is_some() {
             return Ok(());
         }
         let name = state.name_or_id(&self.group.me());
