@@ -59,7 +59,9 @@ fn a_cancelled_pull_frees_its_layers(lab: &Lab, cluster: &LabCluster) -> Result<
     let url = format!("http://{}:5000", host.address());
     let _registry = serve_registry(&host, "registry", json!({"http": {"addr": ":5000"}}))?;
     // The node has the layer of the unchanged image.
-    push_changed(&host, &url, "web", "sed -i 's/BusyBox/Another/' layer.tar")?;
+    let change = r#"sum() { sha256sum layer.tar | cut -d' ' -f1; }
+        old=$(sum); sed -i s/BusyBox/Another/ layer.tar; sed -i "s/$old/$(sum)/" config.json"#;
+    push_changed(&host, &url, "web", change)?;
     let mirrors = json!({"lab.example": {"endpoints": [url], "skipFallback": true}});
     configure(cluster, &json!({"machine": {"registries": {"mirrors": mirrors}}}).to_string())?;
     until_applied(cluster)?;

@@ -35,9 +35,12 @@ async fn make_store(dir: &Path, missing: u64, filler: usize) -> Result<u64> {
     let data = dir.join("raft/data");
     let store = (MUSTER.open)(&data)?;
     let length = || anyhow::Ok(data.join("db").metadata()?.len());
-    let write = |length| {
+    // sled does not write an unchanged value.
+    let mut fill = 0_u8;
+    let mut write = |length| {
+        fill = fill.wrapping_add(1);
         let (table, key) = (StoreTable::Meta, b"filler".to_vec());
-        store.commit(&[StoreChange::Put { table, key, value: vec![7; length] }])
+        store.commit(&[StoreChange::Put { table, key, value: vec![fill; length] }])
     };
     let wanted = 3 * SEGMENT - missing;
     while length()? + 4000 < wanted {

@@ -120,6 +120,7 @@ fn read_segment(file: &File, offset: u64) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::path::Path;
 
     use sled::MAX_MSG_HEADER_LEN;
@@ -129,8 +130,12 @@ mod tests {
     use crate::engine::copy::{copy_files, files_in};
     use crate::engine::store::{KeyValueStore as _, StoreChange, StoreTable};
 
+    /// Each value is new, because sled does not write an unchanged one.
     fn put(key: u8, length: usize) -> StoreChange {
-        StoreChange::Put { table: StoreTable::Meta, key: vec![key], value: vec![key; length] }
+        thread_local!(static FILL: Cell<u8> = const { Cell::new(0) });
+        FILL.set(FILL.get().wrapping_add(1));
+        let value = vec![FILL.get(); length];
+        StoreChange::Put { table: StoreTable::Meta, key: vec![key], value }
     }
 
     fn length(dir: &Path) -> u64 {
@@ -149,8 +154,8 @@ mod tests {
     fn the_end_is_the_one_that_sled_finds() {
         let dir = tempfile::tempdir().unwrap();
         let store = Sled::open(dir.path()).unwrap();
-        for batch in [1, 40, 3, 90, 1, 60] {
-            let changes: Vec<_> = (1..=batch).map(|key| put(key, 2000)).collect();
+        for batch in [1, 60, 3, 120, 1, 100] {
+            let changes: Vec<_> = (1..=batch).map(|key| put(key, 4000)).collect();
             store.commit(&changes).unwrap();
         }
         drop(store);
