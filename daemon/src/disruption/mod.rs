@@ -325,9 +325,8 @@ impl DisruptionExecutor {
         if order.is_rollback && order.stage < UpgradeStage::Kubelets {
             return self.stages.proceed(order, status, orders).await;
         }
-        // With a damaged log, the node would not start again.
-        let is_damaged = status.get(|node| node.log_damage.is_some());
-        let readiness = match (switch.defers_restart || is_damaged, is_ready) {
+        let is_deferred = switch.defers_restart || reprieve::must_keep_running(status, orders);
+        let readiness = match (is_deferred, is_ready) {
             (true, _) => TrialReadiness::OtherNodeWaits,
             (false, false) => TrialReadiness::ThisNodeWaits,
             (false, true) => TrialReadiness::Ready,

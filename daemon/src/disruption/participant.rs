@@ -122,9 +122,17 @@ impl Participant {
     /// Returns the state of this node's slots, if it has any.
     pub(crate) async fn boot_status(&self) -> Option<BootStatus> {
         let slots = self.executor.upgrades.status().await?;
-        let (failed_release, failure) = slots
-            .fallback
-            .map_or_default(|failed| (failed.release.version.to_string(), failed.reason));
+        let (failed_release, failure) = match slots.fallback {
+            // The record has only the last failure, which may be that of a later trial.
+            last if slots.runs_earlier_musterd => {
+                let own = last.filter(|failed| Some(failed.release.digest) == slots.digest);
+                let unknown = || "only musterd has gone back".to_owned();
+                (slots.version.to_string(), own.map_or_else(unknown, |failed| failed.reason))
+            }
+            last => {
+                last.map_or_default(|failed| (failed.release.version.to_string(), failed.reason))
+            }
+        };
         let (attempts_left, next_release) = match slots.phase {
             BootPhase::Good => (None, String::new()),
             BootPhase::OnTrial { attempts_left } => (Some(attempts_left), String::new()),

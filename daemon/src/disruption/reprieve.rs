@@ -1,5 +1,5 @@
-//! Holds back the fallback of a release on trial while another voter is away. A trial without a leader or without its etcd may have
-//! broken the quorum itself, and gets no reprieve.
+//! Holds back the fallback of a release on trial while another voter is away, or while this node must not restart. A trial without
+//! a leader or without its etcd may have broken the quorum itself, and gets no reprieve.
 
 use std::sync::Arc;
 
@@ -11,17 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::participant::Participant;
 use crate::config::voters;
-use crate::raft::RaftGroup;
+use crate::status::StatusReader;
+use crate::status::unit_orders::UnitOrders;
 
 /// Runs until `stop`. A trial begins only with a start of `musterd`.
-pub async fn run(own: Arc<Participant>, group: RaftGroup, stop: CancellationToken) {
+pub async fn run(own: Arc<Participant>, stop: CancellationToken) {
     stop.run_until_cancelled(Box::pin(async {
         let slots = || own.executor.upgrades.status();
         while slots().await.is_some_and(|it| matches!(it.phase, BootPhase::OnTrial { .. })) {
-            // With a damaged log, no release would start again.
-            if own.node.status.get(|node| node.log_damage.is_some())
-                || voters::observe(&group).await.is_ok_and(|found| is_needed(&group.me(), &found))
-            {
+            if must_keep_running(&own.node.status, &own.node.orders) || is_voter_away(&own).await {
                 signal_init(REPRIEVE);
             }
             sleep(HEARTBEAT_INTERVAL).await;
@@ -29,6 +27,16 @@ pub async fn run(own: Arc<Participant>, group: RaftGroup, stop: CancellationToke
     }))
     .await;
     stop.cancelled().await;
+}
+
+/// Returns true if `musterd` would not start again, or would start a unit that an operator has stopped.
+pub(super) fn must_keep_running(status: &StatusReader, orders: &UnitOrders) -> bool {
+    status.get(|node| node.log_damage.is_some()) || !orders.stops().is_empty()
+}
+
+async fn is_voter_away(own: &Participant) -> bool {
+    let Some(group) = own.node.status.group() else { return false };
+    voters::observe(&group).await.is_ok_and(|found| is_needed(&group.me(), &found))
 }
 
 /// Returns true if this node serves in Raft and in etcd, and another voter does not.

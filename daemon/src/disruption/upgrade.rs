@@ -49,7 +49,7 @@ const SECOND_START: &str = "second-start";
 pub enum TrialReadiness {
     Ready,
     ThisNodeWaits,
-    /// Another control-plane node may be away, or this one would not start again.
+    /// Another control-plane node may be away, or this one must not restart.
     OtherNodeWaits,
 }
 

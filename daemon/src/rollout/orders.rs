@@ -10,6 +10,7 @@ use muster_state::rollout::{
     Disruption, DrainPolicy, DrainState, NOT_DISRUPTED, NOT_DRAINED, NodeProgress, Rollout,
     RolloutNode, RolloutOptions, RolloutPhase,
 };
+use muster_state::rotation::RotationPhase;
 use muster_types::kubernetes::{KUBELET, UpgradeStage};
 use muster_types::time::whole_millis;
 use muster_types::{NodeId, Role, UnixMillis};
@@ -103,11 +104,17 @@ fn order(
     drain: Drain,
 ) -> DisruptRequest {
     let RolloutOptions { settle, deadline, .. } = &rollout.options;
+    let is_automatic = match rollout.disruption {
+        // A later phase has a newer id than the operator's command. The first one has ended all stops from before that.
+        Disruption::Rotate { phase, .. } => phase != RotationPhase::Trust,
+        Disruption::RestartKubelet => true,
+        _ => rollout.converges,
+    };
     let mut order = DisruptRequest {
         rollout: rollout.id.0,
         granted_ms: node.since.as_millis(),
         trial_ms: whole_millis(settle.as_duration() + deadline.as_duration() + TRIAL_MARGIN),
-        is_automatic: rollout.converges || rollout.disruption == Disruption::RestartKubelet,
+        is_automatic,
         ..DisruptRequest::default()
     };
     let action = match &rollout.disruption {

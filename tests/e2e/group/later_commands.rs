@@ -1,5 +1,6 @@
 //! No command is undone by an earlier one, and an aborted rollout is no success.
 
+use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -7,7 +8,8 @@ use muster_messages::hello::NodeRole;
 use muster_messages::operator::{ChangeRoleRequest, SetStandbyRequest};
 use muster_tests::lab::inside;
 use muster_tests::operator::OperatorCredentials;
-use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
+use muster_tests::releases::{import_script, start_with_slots};
+use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 use muster_types::wire::REQUEST_ID_METADATA;
 
 /// Returns the process of a node's etcd; `None` if it is stopped.
@@ -37,6 +39,41 @@ fn a_rollout_does_not_start_a_unit_that_was_stopped_after_its_start() {
         cluster.run("rollout abort")?.success()?;
         cluster.run(restart)?.success()?;
         ensure!(etcd_process(&cluster, "cp-2")?.is_some(), "a later restart has left it stopped");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_end_of_a_trial_waits_for_a_stopped_unit() {
+    scenario("stop-on-trial", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        start_with_slots(&mut cluster)?;
+        import_script(&cluster, "9.3.0", "", DaemonVersion::Current)?;
+        cluster.write_hook("checks/before", "[ $1 = before ]")?;
+        cluster
+            .run("upgrade --release 9.3.0 -n cp-2 --settle 1s --deadline 2s --check exec:before")?
+            .success()?;
+        cluster.until_shown("status", "cp-2 runs 9.3.0 (slot a) on trial; starts left: 2")?;
+        eventually("the stop", || cluster.run("service stop etcd -n cp-2 --yes")?.success())?;
+        // The trial has a minute more than those two times.
+        thread::sleep(Duration::from_secs(80));
+        ensure!(etcd_process(&cluster, "cp-2")?.is_none(), "the stop is undone");
+        cluster.run("service start etcd -n cp-2")?.success()?;
+        cluster.until_shown("status", "after a fallback from 9.3.0")
+    });
+}
+
+#[test]
+fn the_next_phase_of_a_rotation_does_not_start_a_stopped_unit() {
+    scenario("stop-in-rotation", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        cluster.run("pki rotate machine --settle 1s --pause --watch")?.failure(1)?;
+        cluster.run("service stop etcd -n cp-2 --yes")?.success()?;
+        cluster.run("rollout resume")?.success()?;
+        let end = cluster.run("rollout status --watch")?;
+        ensure!(etcd_process(&cluster, "cp-2")?.is_none(), "the stop is undone: {end:?}");
         Ok(())
     });
 }

@@ -25,7 +25,6 @@ use crate::config::source;
 use crate::config::unit_turn::UnitTurn;
 use crate::controller::{Controller as _, Runtime};
 use crate::disruption::participant::Participant;
-use crate::disruption::reprieve;
 use crate::etcd::comparison::EtcdDataComparison;
 use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::outlier::OutlierController;
@@ -240,7 +239,6 @@ fn guard_disruptions(
     let observe = || RolloutObserver::new(group, own);
     tasks.spawn("rollout", rollout::run(Arc::clone(operations), observe(), stop.clone()));
     tasks.spawn("scrub", scrub::run(observe(), status.clone(), fatal_sender.clone(), stop.clone()));
-    tasks.spawn("reprieve", reprieve::run(Arc::clone(own), group.clone(), stop.clone()));
 }
 
 /// Starts the tasks that compare this node's log, its version, its clock and its replicated state with the others'.

@@ -34,6 +34,7 @@ use crate::config::settings::SettingsController;
 use crate::config::source::{CurrentConfig, WorkerConfigSource};
 use crate::config::worker_file::WorkerFile;
 use crate::disruption::participant::Participant;
+use crate::disruption::reprieve;
 use crate::history::marker::WentBack;
 use crate::kubernetes::KubernetesController;
 use crate::kubernetes::warm_up::WarmUp;
@@ -372,6 +373,9 @@ impl MemberRuntime {
         };
         member_tasks.tasks.spawn("settings", controller.run(member_tasks.stop.clone()));
         let own = Arc::clone(&self.participant);
+        member_tasks
+            .tasks
+            .spawn("reprieve", reprieve::run(Arc::clone(&own), member_tasks.stop.clone()));
         member_tasks.tasks.spawn("maintenance", maintenance::run(own, member_tasks.stop.clone()));
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_types::UnixMillis;
 
 use super::{BootFacts, earlier};
+use crate::MUSTERD;
 use crate::record::{BootRecord, BootSlot, CRASH_INTERVAL, Crashes, FailedRelease};
 
 /// Number of crashes in a row after which a release is given up.
@@ -26,12 +27,15 @@ pub(super) fn on_crash(
     }
     let content = record.content.get(&slot).filter(|_| slot != BootSlot::Installed);
     let Some(release) = content.map(|content| content.release.clone()) else { return false };
+    let crashing = content.and_then(|content| content.programs.get(MUSTERD)).copied();
     let count = record.crashes_in_a_row(slot, at).saturating_add(1).min(MAX_CRASHES);
     if !is_final {
         record.crashes = Some(Crashes { slot, count, at });
     }
     let is_given_up = is_final || count >= MAX_CRASHES;
-    let Some(target) = earlier::find(record, facts).filter(|_| is_given_up) else { return false };
+    let Some(target) = earlier::find(record, crashing, facts).filter(|_| is_given_up) else {
+        return false;
+    };
     let reason = if is_final {
         format!("it was accepted, and later {reason}")
     } else {

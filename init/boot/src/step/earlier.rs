@@ -6,11 +6,16 @@
 use muster_types::kubernetes::{CONTAINERD, KUBELET, PROGRAMS};
 
 use super::BootFacts;
-use crate::EARLIER_MUSTERD;
 use crate::record::{BootRecord, BootSlot, FailedRelease};
+use crate::{Digest, EARLIER_MUSTERD};
 
-/// Returns the slot of the newest earlier release that can read the data.
-pub(super) fn find(record: &BootRecord, facts: &BootFacts) -> Option<BootSlot> {
+/// Returns the slot of the newest earlier release that can read the data. `crashing`: a `musterd` that cannot help;
+/// a Kubernetes-only release shares it with the release before.
+pub(super) fn find(
+    record: &BootRecord,
+    crashing: Option<Digest>,
+    facts: &BootFacts,
+) -> Option<BootSlot> {
     let failed = record.content.get(&record.good)?;
     let (lineage, left) = (record.lineage_of(record.good), [failed.release.digest]);
     lineage.without(&left).enumerate().find_map(|(skipped, release)| {
@@ -19,7 +24,7 @@ pub(super) fn find(record: &BootRecord, facts: &BootFacts) -> Option<BootSlot> {
         // An image brings its own Kubernetes, which cannot go back by several versions. The same image has the same `musterd`.
         let fits_as_image = record.image_of(slot) != record.image_of(record.good)
             && (skipped == 0 || earlier.programs.get(KUBELET) == failed.programs.get(KUBELET));
-        (earlier.musterd().is_some() || fits_as_image).then_some(slot)
+        earlier.musterd().map_or(fits_as_image, |(_, own)| Some(own) != crashing).then_some(slot)
     })
 }
 
@@ -33,7 +38,7 @@ pub(super) fn return_to(record: &mut BootRecord, earlier: BootSlot, failed: Fail
 /// Replaces only the damaged `musterd` of the last good slot. Returns false if the whole slot can go, or must.
 pub(super) fn replace_musterd(record: &mut BootRecord, reason: &str, facts: &BootFacts) -> bool {
     let is_own = record.earlier_musterd(record.good).is_none();
-    let Some(earlier) = find(record, facts).filter(|_| is_own) else { return false };
+    let Some(earlier) = find(record, None, facts).filter(|_| is_own) else { return false };
     let release = record.content[&record.good].release.clone();
     let (reason, at) = (reason.to_owned(), facts.now);
     borrow(record, earlier, &FailedRelease { release, reason, at, is_denied: false })

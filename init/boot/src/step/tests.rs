@@ -272,3 +272,22 @@ fn a_damaged_musterd_is_replaced_alone_and_a_trial_runs_the_release_s_own() {
     assert_eq!(step(&mut record, BootEvent::Start, &facts()), on_trial(BootSlot::B, 300));
     assert_eq!(record.earlier_musterd(BootSlot::B), None);
 }
+
+#[test]
+fn a_fallback_passes_a_release_with_the_musterd_that_crashes() {
+    let mut record = two_releases(&["musterd", "kubelet"]);
+    let mut installed = content("installed", 1, true);
+    installed.programs.insert("musterd".to_owned(), installed.release.digest);
+    record.content.insert(BootSlot::Installed, installed);
+    record
+        .content
+        .get_mut(&BootSlot::B)
+        .unwrap()
+        .programs
+        .insert("musterd".to_owned(), Digest::of(b"1"));
+    for release in ["installed", "1", "2"] {
+        record.lineage.push(Digest::of(release.as_bytes()));
+    }
+    crash_at(&mut record, &[0, 1, 2]);
+    assert_eq!(record.lender_of(BootSlot::B), Some(BootSlot::Installed));
+}

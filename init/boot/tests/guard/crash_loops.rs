@@ -52,14 +52,11 @@ fn a_refusal_to_start_is_a_fallback_unless_the_earlier_release_refuses_too() {
 
 #[test]
 fn a_fault_of_the_machine_downgrades_nothing() {
-    for code in [74, 75] {
-        let machine = upgraded("exit 1", &format!("exit {code}"));
-        assert_exits(&machine, code, 4);
-        assert_eq!(machine.starts(), ["a"; 4]);
-    }
+    let machine = upgraded(GOOD, "exit 75");
+    assert_exits(&machine, 75, 4);
 
-    let machine = upgraded("exit 78", "exit 71");
-    assert_exits(&machine, 71, 4);
+    let machine = upgraded("exit 78", "exit 74");
+    assert_exits(&machine, 74, 4);
     assert_eq!(machine.starts(), ["a", "a", "a", "installed", "a"]);
     assert_eq!(machine.slots(BootSlot::A).status().unwrap().fallback, None);
 }

@@ -29,9 +29,6 @@ pub(crate) const UNFIT: u8 = 78;
 /// Exit code when `musterd` cannot be started: a later start may succeed (`EX_TEMPFAIL`).
 pub(crate) const NOT_STARTED: u8 = 75;
 
-/// Exit code of `musterd` when the disk has failed under its store (`EX_IOERR`).
-pub(crate) const DISK_FAILED: u8 = 74;
-
 /// End of a run.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ChildExit {

@@ -12,7 +12,7 @@ use muster_boot::{
 use muster_types::error::chain;
 
 use crate::args::GuardArgs;
-use crate::child::{self, ChildExit, DISK_FAILED, NOT_STARTED, UNFIT};
+use crate::child::{self, ChildExit, NOT_STARTED, UNFIT};
 use crate::report::report;
 use crate::signals::SignalHandlers;
 
@@ -114,7 +114,7 @@ impl BootGuard {
     /// Returns an exit code if the machine or its configuration has ended the last good program. Writes nothing.
     fn exit_without_fallback(&mut self, code: u8, event: &BootEvent) -> io::Result<Option<u8>> {
         if code != UNFIT {
-            return Ok(matches!(code, NOT_STARTED | DISK_FAILED).then_some(code));
+            return Ok((code == NOT_STARTED).then_some(code));
         }
         // The other image cannot be asked, and `node.yaml` is the likelier cause: the maintenance mode can replace it.
         if self.image.is_some() {
