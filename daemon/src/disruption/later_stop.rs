@@ -1,19 +1,20 @@
 //! Orders that would start a unit which an operator has stopped. Only a later command of an operator may do that.
 
 use muster_state::PowerAction;
+use muster_types::NodeName;
 use muster_units::units::UnitName;
 
 use super::order::{Order, OrderKind};
 use crate::status::unit_orders::UnitOrders;
 
 /// Returns the reason why the node does not carry the order out, if that would undo a stop.
-pub(super) fn refusal(order: &Order, orders: &UnitOrders) -> Option<String> {
+pub(super) fn refusal(order: &Order, orders: &UnitOrders, node: &NodeName) -> Option<String> {
     let mut stops = orders.stops().into_iter();
     let (unit, _) = stops.find(|(unit, at)| {
         starts(&order.kind, *unit) && (order.is_automatic || at.0 >= order.rollout())
     })?;
     Some(format!(
-        "an operator has stopped its {unit}; `musterctl service start {unit} -n NODE` starts it"
+        "an operator has stopped its {unit}; `musterctl service start {unit} -n {node}` starts it"
     ))
 }
 
@@ -51,7 +52,7 @@ mod tests {
         ] {
             let unit = unit.to_owned();
             let request = DisruptRequest { rollout, unit, is_automatic, ..<_>::default() };
-            let found = refusal(&Order::from(&request), &orders);
+            let found = refusal(&Order::from(&request), &orders, &"w-1".parse().unwrap());
             assert_eq!(found.is_some(), is_refused, "{request:?}");
         }
     }

@@ -33,7 +33,7 @@ use muster_release::Digest;
 use muster_state::rollout::{NOT_DISRUPTED, NOT_DRAINED};
 use muster_types::kubernetes::UpgradeStage;
 use muster_types::text::sanitize;
-use muster_types::{LogIndex, Role};
+use muster_types::{LogIndex, NodeName, Role};
 use muster_units::units::UnitName;
 use tokio::sync::watch;
 use tracing::info;
@@ -64,6 +64,7 @@ const MALFORMED: &str = "the digest of the release is malformed";
 pub struct DisruptionExecutor {
     /// A random number of this start of `musterd`.
     pub instance: u64,
+    name: NodeName,
     /// True once `musterd` is to be restarted.
     restart: watch::Sender<bool>,
     unit: Mutex<Option<UnitRestart>>,
@@ -97,7 +98,11 @@ enum UnitStep {
 
 impl DisruptionExecutor {
     /// Returns the disruptions, and the order to restart `musterd`.
-    pub fn new(paths: Arc<NodePaths>, releases: NodeReleases) -> (Self, watch::Receiver<bool>) {
+    pub fn new(
+        name: NodeName,
+        paths: Arc<NodePaths>,
+        releases: NodeReleases,
+    ) -> (Self, watch::Receiver<bool>) {
         let (restart, ordered) = watch::channel(false);
         let first_index = AtomicU64::new(u64::MAX);
         let (preparation, reboot) = (Job::default(), reboot::RebootJobs::default());
@@ -107,6 +112,7 @@ impl DisruptionExecutor {
         (
             Self {
                 instance,
+                name,
                 restart,
                 unit,
                 upgrades,
@@ -131,7 +137,7 @@ impl DisruptionExecutor {
     ) -> DisruptReply {
         // Cancelled as a leader would do it. So a node that is going down already keeps its slot.
         let damage = damaged_log::forbids(order, status).then(|| damaged_log::REFUSAL.to_owned());
-        let refusal = damage.or_else(|| later_stop::refusal(order, orders));
+        let refusal = damage.or_else(|| later_stop::refusal(order, orders, &self.name));
         let is_forbidden = refusal.is_some();
         let drain = if is_forbidden { Drain::Cancelled } else { order.drain };
         let order = &Order { drain, ..order.clone() };
@@ -426,7 +432,8 @@ mod tests {
             (StatusWriter::new(None, Vec::new()).reader(), UnitOrders::default());
         for action in [None, Some(Action::Rotate(Rotate::default()))] {
             let releases = NodeReleases::new("unused".as_ref());
-            let (node, restart) = DisruptionExecutor::new(Arc::default(), releases);
+            let (node, restart) =
+                DisruptionExecutor::new("w-1".parse().unwrap(), Arc::default(), releases);
             for (rollout, drain, expected) in [
                 (1, Drain::Unspecified, (Outcome::Unspecified, false)),
                 (1, Drain::Cancelled, (Outcome::Failed, false)),
@@ -448,8 +455,11 @@ mod tests {
         let (status, root) = (writer.reader(), tempfile::tempdir().unwrap());
         let (state_dir, config_dir) = (root.path().to_owned(), root.path().to_owned());
         let paths = NodePaths { state_dir, config_dir, ..NodePaths::default() };
-        let (node, restart) =
-            DisruptionExecutor::new(Arc::new(paths), NodeReleases::new("unused".as_ref()));
+        let (node, restart) = DisruptionExecutor::new(
+            "w-1".parse().unwrap(),
+            Arc::new(paths),
+            NodeReleases::new("unused".as_ref()),
+        );
         let begun = order(1, node.instance, "");
         node.disrupt(&Order::from(&begun), &status, &orders, true).await;
         assert!(node.restart.send_replace(false));

@@ -57,7 +57,7 @@ impl Participant {
     pub fn new(node: Arc<LocalNode>) -> (Self, watch::Receiver<bool>) {
         let releases = NodeReleases::of_node(&node.paths);
         let (executor, restart) =
-            DisruptionExecutor::new(Arc::clone(&node.paths), releases.clone());
+            DisruptionExecutor::new(node.name.clone(), Arc::clone(&node.paths), releases.clone());
         let (call_flag, preparation, disruption) =
             (CallFlag::default(), LastAnswer::none(), LastAnswer::none());
         let started = std::time::Instant::now();
@@ -87,7 +87,7 @@ impl Participant {
         if let Some(planned) = request.planned.as_ref().map(Order::from) {
             // The cluster does not begin an upgrade that the node would give up.
             let converges = planned.is_automatic && matches!(planned.kind, OrderKind::Upgrade(_));
-            let progress = match later_stop::refusal(&planned, &self.node.orders) {
+            let progress = match later_stop::refusal(&planned, &self.node.orders, &self.node.name) {
                 Some(why) if converges => DisruptionProgress::Failed(why),
                 _ => self.executor.prepare(&planned, &self.node.status).await,
             };

@@ -148,7 +148,10 @@ fn a_late_fallback_leaves_kubernetes_to_a_rollback() {
             cluster.start("cp-1")?;
             cluster.until_healthy()?;
             let found = minors_by_stage(cluster)?;
-            ensure!(found.iter().flatten().all(|own| *own == next), "it has gone back: {found:?}");
+            ensure!(
+                found.iter().all(|stage| stage.iter().eq([&next])),
+                "it has gone back: {found:?}"
+            );
             cluster.until_shown("health", "cp-1 has fallen back from 9.3.0")
         };
         fall_back(&mut cluster)?;

@@ -120,8 +120,11 @@ fn node_request() {
 /// Carries out an order of a rollout, and checks that it restarts only the instance that it names.
 fn disrupted(disrupt: DisruptRequest) {
     let (status, path) = (StatusWriter::new(None, Vec::new()).reader(), Path::new("unused"));
-    let (disruptions, restart) =
-        DisruptionExecutor::new(std::sync::Arc::default(), NodeReleases::new(path));
+    let (disruptions, restart) = DisruptionExecutor::new(
+        "w-1".parse().unwrap(),
+        std::sync::Arc::default(),
+        NodeReleases::new(path),
+    );
     // An upgrade or a reboot needs a runtime.
     let order = DisruptRequest { release: Vec::new(), action: None, by_updater: false, ..disrupt };
     let is_own = order.instance == disruptions.instance;
