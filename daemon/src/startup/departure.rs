@@ -67,7 +67,7 @@ fn erase_keys(args: &Args, state_dir: &Path) -> Result<(), FatalError> {
         Ok(()) => key_erasure::finish(state_dir).map_err(failed)?,
         Err(error) => warn!(
             error = chain(&*error),
-            "cannot confirm the erasure; start musterd again, or run `musterctl node destroyed` with this node's name"
+            "cannot confirm the erasure; start musterd again, or see `musterctl health`"
         ),
     }
     Ok(())
