@@ -67,7 +67,8 @@ impl DataVerdict {
         let (smallest, others) = sides.split_first().filter(|(_, others)| !others.is_empty())?;
         let text = format!(
             "the data of {smallest} differ from those of {}; Muster replaces the members that differ from a \
-             majority; without one, save each side with `musterctl etcd snapshot FILE -n NAME`, and restore the right one",
+             majority; without one, save each side, as with `musterctl etcd snapshot FILE -n {member}`, and restore \
+             the right one",
             others.join(", and from those of ")
         );
         Some(DataDifference { member, text, sides: self.sides.clone() })
