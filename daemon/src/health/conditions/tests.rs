@@ -360,7 +360,9 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         cordoned: ["node-1".parse().unwrap()].into(),
         ..inputs(&exposed)
     };
-    for row in CONDITIONS.iter().filter(|row| row.severity == Severity::Warning) {
+    // A fallback needs an upgrade, which this cluster has not had.
+    let rows = CONDITIONS.iter().filter(|row| row.id != "release-fallback");
+    for row in rows.filter(|row| row.severity == Severity::Warning) {
         assert_eq!(one(&unsound, row.id).warning, !row.id.starts_with("rollout-"), "{}", row.id);
     }
 }
