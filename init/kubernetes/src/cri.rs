@@ -117,13 +117,11 @@ impl ImageClient {
         Some(PathBuf::from(first.fs_id?.mountpoint)).filter(|path| path.exists())
     }
 
-    /// Pulls and unpacks an image, without a time limit. containerd gives a login only to its host. With `lease`, it
-    /// makes no lease of its own.
+    /// Pulls and unpacks an image, without a time limit. containerd gives a login only to its host.
     pub(crate) async fn pull(
         &self,
         image: &str,
         login: Option<(&str, &RegistryLogin)>,
-        lease: Option<&'static str>,
     ) -> io::Result<()> {
         let auth = login.map(|(host, login)| {
             let RegistryLogin { username, password, identity_token } = login.clone();
@@ -131,11 +129,7 @@ impl ImageClient {
             cri::AuthConfig { username, password, server_address, identity_token }
         });
         let image = Some(cri::ImageSpec { image: image.to_owned() });
-        let mut request = Request::new(cri::PullImageRequest { image, auth });
-        if let Some(lease) = lease {
-            request.metadata_mut().insert("containerd-lease", MetadataValue::from_static(lease));
-        }
-        let pulled = Box::pin(self.cri().pull_image(request)).await;
+        let pulled = Box::pin(self.cri().pull_image(cri::PullImageRequest { image, auth })).await;
         pulled.map(drop).map_err(|status| failure(&status))
     }
 

@@ -54,6 +54,7 @@ fn recent_lines_of_kubernetes_are_found(cluster: &LabCluster) -> Result<()> {
     Ok(())
 }
 
+/// Muster relies on containerd for that when it stops a pull at a nearly full disk.
 fn a_cancelled_pull_frees_its_layers(lab: &Lab, cluster: &LabCluster) -> Result<()> {
     let host = lab.host("registry")?;
     let url = format!("http://{}:5000", host.address());
@@ -73,6 +74,7 @@ fn a_cancelled_pull_frees_its_layers(lab: &Lab, cluster: &LabCluster) -> Result<
         shell(&cluster.node("cp-1").host, &format!("{ctr} {line}"))?.success()
     };
     let downloads = || anyhow::Ok(ctr("content active")?.contains("layer-sha256"));
+    let stored = ctr("content list --quiet")?;
     let mut pull = cluster.operator.command(muster_tests::ctl::binary("musterctl")?);
     pull.args([
         "image",
@@ -89,7 +91,8 @@ fn a_cancelled_pull_frees_its_layers(lab: &Lab, cluster: &LabCluster) -> Result<
     })?;
     pull.kill()?;
     eventually("the end of the download", || {
-        ensure!(!downloads()?, "the layer is kept, with the leases {}", ctr("leases list")?);
+        let is_freed = !downloads()? && ctr("content list --quiet")? == stored;
+        ensure!(is_freed, "the pull has left data, and these leases: {}", ctr("leases list")?);
         Ok(())
     })
 }

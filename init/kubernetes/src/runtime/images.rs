@@ -29,9 +29,6 @@ use crate::registry_logins::RegistryLogin;
 /// The namespace of containerd in which an archive is tried.
 const TRIAL: &str = "muster-import";
 
-/// The lease of containerd that holds the layers of a pull. containerd's own would keep those of a cancelled pull for a day.
-const PULL_LEASE: &str = "muster-pull";
-
 /// Lists at a time. Others wait: each may take megabytes, and every reader may ask for one.
 const MAX_LISTS: usize = 2;
 
@@ -64,8 +61,8 @@ pub struct ImageStore {
     ctr: Ctr,
     trial: Ctr,
     uploads: Arc<Mutex<Uploads>>,
-    /// Held during a pull or an import. True while one of them may have left data.
-    has_leftovers: tokio::sync::Mutex<bool>,
+    /// Held during a pull or an import. True while the namespace of trials may have images.
+    has_trial: tokio::sync::Mutex<bool>,
     lists: Semaphore,
     /// What `health` warns of: archives that fail to import, and layers that are not verified.
     pub problems: watch::Sender<Vec<String>>,
@@ -81,7 +78,7 @@ impl ImageStore {
             ctr: Ctr::new(host, KUBERNETES_NAMESPACE),
             trial: Ctr::new(host, TRIAL),
             uploads: Arc::new(Mutex::new(Uploads::new(&host.state_dir))),
-            has_leftovers: true.into(),
+            has_trial: true.into(),
             lists: Semaphore::new(MAX_LISTS),
             problems: watch::Sender::default(),
             directory: host.state_dir.clone(),
@@ -131,24 +128,17 @@ impl ImageStore {
                 "{name} is a part of Muster, and in no registry"
             )));
         }
-        let mut has_leftovers = self.has_leftovers.lock().await;
+        let _one_at_a_time = self.has_trial.lock().await;
         let client = self.client().await?;
         let of_other = if self.is_own { None } else { client.directory().await };
-        let lease = self.is_own.then_some(PULL_LEASE);
-        if self.is_own && !self.has_pull_lease().await? {
-            self.ctr.run(&["leases", "create", "--id", PULL_LEASE]).await?;
-        }
-        *has_leftovers |= self.is_own;
-        let limit = PULL_TIMEOUT * 9 / 10;
-        let pull = async { Ok(timeout(limit, pull(&client, name, logins, lease)).await) };
-        let directory = of_other.as_ref().unwrap_or(&self.directory);
-        let ended = while_there_is_room(directory, reserve, pull).await;
-        // A slow pull keeps its layers, so that the next one gets further.
-        let is_slow = matches!(ended, Ok(Err(_)));
-        *has_leftovers = self.is_own && !is_slow && self.remove_leftovers().await.is_err();
-        let too_slow = |_| Err(io::Error::other(format!("it has not ended after {limit:?}")));
-        let pulled = ended.and_then(|ended| ended.unwrap_or_else(too_slow));
-        pulled.map_err(failed(format!("pull {name}")))?;
+        let pull = async {
+            let limit = PULL_TIMEOUT * 9 / 10;
+            let ended = timeout(limit, pull(&client, name, logins)).await;
+            ended.map_err(|_| io::Error::other(format!("it has not ended after {limit:?}")))?
+        };
+        let pulled =
+            while_there_is_room(of_other.as_ref().unwrap_or(&self.directory), reserve, pull);
+        pulled.await.map_err(failed(format!("pull {name}")))?;
         if self.is_own {
             self.sync().await?;
         }
@@ -196,9 +186,9 @@ impl ImageStore {
         archive: &str,
         existing: ImageOverwritePolicy,
     ) -> io::Result<Vec<ContainerImage>> {
-        let mut has_leftovers = self.has_leftovers.lock().await;
-        *has_leftovers = true;
-        self.remove_leftovers().await?;
+        let mut has_trial = self.has_trial.lock().await;
+        *has_trial = true;
+        self.end_trial().await?;
         let tried = async {
             let import = import(&self.trial, &mut file);
             while_there_is_room(&self.directory, Reserve::OfKubelet, import).await?;
@@ -206,7 +196,7 @@ impl ImageStore {
             check_names(&images).map(|()| images).map_err(io::Error::other)
         };
         let tried = tried.await;
-        *has_leftovers = self.remove_leftovers().await.is_err();
+        *has_trial = self.end_trial().await.is_err();
         let digests = tried.map_err(failed("use the archive, and no image was changed"))?;
         let image = |(name, digest)| ContainerImage { name, digest, size: 0 };
         let images: Vec<_> = digests.clone().into_iter().map(image).collect();
@@ -237,29 +227,21 @@ impl ImageStore {
         }
     }
 
-    /// Syncs the layers that kubelet has pulled. Removes abandoned uploads, and the data of an interrupted trial or pull. Runs until it is dropped.
+    /// Syncs the layers that kubelet has pulled. Removes abandoned uploads, and the images of an interrupted trial. Runs until it is dropped.
     pub(super) async fn clean_up(&self) {
         loop {
             sleep(CLEAN_UP_INTERVAL).await;
             self.record_new_layers().await;
             self.with_uploads(|uploads| uploads.expire(Instant::now())).await.ok();
-            if let Ok(mut has_leftovers) = self.has_leftovers.try_lock()
-                && *has_leftovers
+            if let Ok(mut has_trial) = self.has_trial.try_lock()
+                && *has_trial
             {
-                *has_leftovers = self.remove_leftovers().await.is_err();
+                *has_trial = self.end_trial().await.is_err();
             }
         }
     }
 
-    async fn has_pull_lease(&self) -> io::Result<bool> {
-        let leases = self.ctr.run(&["leases", "list", "--quiet"]).await?;
-        Ok(leases.lines().any(|lease| lease == PULL_LEASE))
-    }
-
-    async fn remove_leftovers(&self) -> io::Result<()> {
-        if self.has_pull_lease().await? {
-            self.ctr.run(&["leases", "delete", "--sync", PULL_LEASE]).await?;
-        }
+    async fn end_trial(&self) -> io::Result<()> {
         // The lease of a `ctr` that was killed would keep its data for a day.
         let leases = self.trial.run(&["leases", "list", "--quiet"]).await?;
         for lease in leases.lines() {
@@ -287,11 +269,10 @@ async fn pull(
     client: &ImageClient,
     name: &ImageReference,
     logins: &[(&str, &RegistryLogin)],
-    lease: Option<&'static str>,
 ) -> io::Result<()> {
     let mut reasons = Vec::new();
     for attempt in 0..logins.len().max(1) {
-        match client.pull(name.as_str(), logins.get(attempt).copied(), lease).await {
+        match client.pull(name.as_str(), logins.get(attempt).copied()).await {
             Ok(()) => return Ok(()),
             Err(error) => reasons.push(error.to_string()),
         }
