@@ -1,4 +1,4 @@
-//! The time servers of the clouds, and a public one for other machines. timesyncd asks them only if neither the configuration nor DHCP names one.
+//! The time servers of the clouds. timesyncd asks them only if neither the configuration nor DHCP names one.
 
 use anyhow::Result;
 
@@ -22,9 +22,8 @@ fn render(platform: Platform, seed: &Seed) -> Option<String> {
         Platform::Gcp => "169.254.169.254",
         Platform::Azure => "time.windows.com",
         Platform::Hetzner => "ntp1.hetzner.de ntp2.hetzner.com ntp3.hetzner.net",
-        // The NTP Pool allows no product to use its zones by default.
         Platform::Metal | Platform::NoCloud | Platform::OpenStack | Platform::Vmware => {
-            "time.cloudflare.com"
+            return None;
         }
     };
     // A metadata service at another address only imitates the cloud.
@@ -36,12 +35,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_platform_has_fallback_servers_unless_it_is_imitated() {
+    fn only_a_real_cloud_has_fallback_servers() {
         let real = Seed::default();
         assert_eq!(render(Platform::Gcp, &real).unwrap(), "[Time]\nFallbackNTP=169.254.169.254\n");
-        let public = "[Time]\nFallbackNTP=time.cloudflare.com\n";
-        assert_eq!(render(Platform::Metal, &real).unwrap(), public);
-        assert!(Platform::ALL.into_iter().all(|one| render(one, &real).is_some()));
+        let with_servers = Platform::ALL.into_iter().filter(|one| render(*one, &real).is_some());
+        assert!(with_servers.map(Platform::as_str).eq(["aws", "gcp", "azure", "hetzner"]));
         let imitated = Seed { metadata_url: Some("http://127.0.0.1".to_owned()), ..real };
         assert!(Platform::ALL.into_iter().all(|one| render(one, &imitated).is_none()));
     }
