@@ -21,6 +21,9 @@ fn inputs(state: &ClusterState) -> HealthInputs<'_> {
     HealthInputs { raft_voters, has_listed_nodes: true, ..HealthInputs::new(state, state.now()) }
 }
 
+/// It applies only to a cluster that has had an upgrade.
+const FALLBACK: &str = "release-fallback";
+
 fn all(inputs: &HealthInputs) -> Vec<wire::Check> {
     evaluate(inputs, InputCost::Probes)
 }
@@ -360,9 +363,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         cordoned: ["node-1".parse().unwrap()].into(),
         ..inputs(&exposed)
     };
-    // A fallback needs an upgrade, which this cluster has not had.
-    let rows = CONDITIONS.iter().filter(|row| row.id != "release-fallback");
-    for row in rows.filter(|row| row.severity == Severity::Warning) {
+    for row in CONDITIONS.iter().filter(|c| c.severity == Severity::Warning && c.id != FALLBACK) {
         assert_eq!(one(&unsound, row.id).warning, !row.id.starts_with("rollout-"), "{}", row.id);
     }
 }
