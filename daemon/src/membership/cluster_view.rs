@@ -27,6 +27,10 @@ use crate::status::StatusWriter;
 /// Time limit for a control-plane node to accept the call.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The same after several failures, for a node that still gossips. Its link is congested then, and each new attempt
+/// would add to that.
+const CONGESTED_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Time limit for its first view, which has all members. Among 10,000, the workers of a failed node fetch 2 GB at once.
 const FIRST_VIEW_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -97,7 +101,11 @@ impl ClusterViewWatcher {
     ) -> Result<(), tonic::Status> {
         let late = |_| tonic::Status::deadline_exceeded("no view in time");
         let opened = call::open(self.endpoint.channel(peer), self.trust.clone());
-        let mut views = timeout(OPEN_TIMEOUT, opened).await.map_err(late)??;
+        let heard = self.liveness.borrow().get(&peer).and_then(|seen| seen.last_heard);
+        let is_congested =
+            *failures >= MAX_FAILURES && heard.is_some_and(|at| at.elapsed() < CONGESTED_TIMEOUT);
+        let limit = if is_congested { CONGESTED_TIMEOUT } else { OPEN_TIMEOUT };
+        let mut views = timeout(limit, opened).await.map_err(late)??;
         let mut next = timeout(FIRST_VIEW_TIMEOUT, views.message()).await.map_err(late)??;
         info!(peer = %peer.short(), "watching the cluster through a control-plane node");
         let mut liveness = self.liveness.clone();
