@@ -9,7 +9,7 @@ use std::fmt;
 use std::io::{self, BufRead, Write};
 
 use age::secrecy::ExposeSecret as _;
-use age::stream::StreamWriter;
+use age::stream::{StreamReader, StreamWriter};
 use age::{Decryptor, Encryptor, Identity, Recipient, pq};
 use muster_config::{check_one_kind, parse_age_key};
 
@@ -80,6 +80,14 @@ fn private_key(line: &str) -> Option<PrivateKey> {
     }
 }
 
+/// Returns the public key of the first private key in a file of `age-keygen`.
+pub fn public_key_of(key_file: &str) -> Option<String> {
+    key_file.lines().map(str::trim).find_map(|line| match line.parse::<pq::Identity>() {
+        Ok(key) => Some(key.to_public().to_string()),
+        Err(_) => x25519::public_key_of(line),
+    })
+}
+
 /// Why a file was not decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum DecryptError {
@@ -103,12 +111,16 @@ impl From<age::DecryptError> for DecryptError {
 
 /// Decrypts with any private key in `key_file`, the text of one or more files of `age-keygen`.
 pub fn decrypt(from: impl BufRead, key_file: &str, mut to: impl Write) -> Result<(), DecryptError> {
+    io::copy(&mut reader(from, key_file)?, &mut to)?;
+    Ok(())
+}
+
+/// Like [`decrypt`], as a reader. It has read only the header. A cut file fails at its end.
+pub fn reader<R: BufRead>(from: R, key_file: &str) -> Result<StreamReader<R>, DecryptError> {
     let keys: Vec<_> = key_file.lines().filter_map(|line| private_key(line.trim())).collect();
     if keys.is_empty() {
         return Err(DecryptError::NoKey);
     }
     let keys = keys.iter().map(|key| -> &dyn Identity { &**key });
-    let mut plain = Decryptor::new_buffered(from)?.decrypt(keys)?;
-    io::copy(&mut plain, &mut to)?;
-    Ok(())
+    Ok(Decryptor::new_buffered(from)?.decrypt(keys)?)
 }

@@ -14,6 +14,10 @@ pub(crate) fn private_key(text: &str) -> Option<PrivateKey> {
     Some(Box::new(text.parse::<Identity>().ok()?))
 }
 
+pub(crate) fn public_key_of(text: &str) -> Option<String> {
+    Some(text.parse::<Identity>().ok()?.to_public().to_string())
+}
+
 /// Like [`crate::generate_key`].
 #[cfg(test)]
 pub(crate) fn generate_key() -> (String, String) {

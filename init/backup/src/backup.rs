@@ -11,7 +11,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use crate::bolt::BoltFile;
 use crate::database::{self, BackupContents, OF_CLUSTER};
 use crate::error::BackupError;
-use crate::unpack;
+use crate::{secrets, unpack};
 
 const SECTOR: u64 = 512;
 const DIGEST_LENGTH: usize = 32;
@@ -55,7 +55,7 @@ impl EtcdBackup {
         Self::verify(File::open(path)?, ChecksumRule::Optional)
     }
 
-    fn verify(file: File, rule: ChecksumRule) -> Result<Self, BackupError> {
+    pub(crate) fn verify(file: File, rule: ChecksumRule) -> Result<Self, BackupError> {
         let bolt = BoltFile::open(&file)?;
         let length = file.metadata()?.len();
         let (size, has_checksum) = match length % SECTOR {
@@ -77,6 +77,19 @@ impl EtcdBackup {
         }
         let contents = database::inspect(&bolt)?;
         Ok(Self { file, size, digest, has_checksum, contents })
+    }
+
+    /// Decrypts every encrypted object of Kubernetes with these names and keys. Returns their number.
+    pub fn read_secrets(&self, keys: &[(String, &[u8])]) -> Result<u64, BackupError> {
+        let mut count = 0;
+        database::for_each_key(&BoltFile::open(&self.file)?, |entry| {
+            if entry.is_encrypted() {
+                secrets::check_secrets(&[entry.value], keys)?;
+                count += 1;
+            }
+            Ok(())
+        })?;
+        Ok(count)
     }
 
     /// Returns a reader of the database from its start.

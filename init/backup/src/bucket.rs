@@ -16,6 +16,9 @@ use tokio::io::AsyncWriteExt as _;
 /// The ending of the names of snapshots.
 pub const SEALED_SUFFIX: &str = ".db.zst.age";
 
+/// The ending of the names of backups of a whole cluster.
+pub const BACKUP_SUFFIX: &str = ".backup.tar.zst.age";
+
 /// Bytes of a part of an upload. S3 takes 10,000 parts.
 const PART: usize = 8 << 20;
 
@@ -125,7 +128,8 @@ impl Bucket {
                 stored_at: object.last_modified.timestamp(),
                 key: object.location.into(),
             };
-            found.extend(Some(one).filter(|one| one.key.ends_with(SEALED_SUFFIX)));
+            let is_known = [SEALED_SUFFIX, BACKUP_SUFFIX].iter().any(|end| one.key.ends_with(end));
+            found.extend(is_known.then_some(one));
         }
         found.sort_unstable();
         Ok(found)

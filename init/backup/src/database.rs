@@ -43,13 +43,20 @@ const MAX_SAMPLES: usize = 8;
 
 /// `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, Message)]
-struct KeyValue {
+pub(crate) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
     #[prost(int64, tag = "3")]
     mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
-    value: Vec<u8>,
+    pub(crate) value: Vec<u8>,
+}
+
+impl KeyValue {
+    /// Returns true for an object that an API server has encrypted.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.key.starts_with(b"/registry/") && secrets::split(&self.value).is_some()
+    }
 }
 
 /// Summary of a database.
@@ -87,7 +94,22 @@ pub(crate) fn inspect(bolt: &BoltFile<'_>) -> Result<BackupContents, BackupError
             serde_json::from_slice(member).map_err(|_| Corrupt("a member cannot be decoded"))?;
         contents.peer_urls.extend(member["peerURLs"][0].as_str().map(str::to_owned));
     }
-    let (hasher, mut seen, mut samples) = (RandomState::new(), HashSet::new(), BTreeMap::new());
+    let mut samples = BTreeMap::new();
+    for_each_key(bolt, |entry| {
+        contents.keys += 1;
+        keep_sample(&mut samples, entry);
+        Ok(())
+    })?;
+    contents.encrypted_samples = samples.into_values().collect();
+    Ok(contents)
+}
+
+/// Checks every version of every key, and visits the present ones.
+pub(crate) fn for_each_key(
+    bolt: &BoltFile<'_>,
+    mut visit: impl FnMut(KeyValue) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let (hasher, mut seen) = (RandomState::new(), HashSet::new());
     bolt.walk_back(bolt.bucket(KEYS).ok_or(BackupError::NotEtcd)?, |revision, value| {
         let entry = KeyValue::decode(value).map_err(|_| Corrupt("a value cannot be decoded"))?;
         // `etcdutl snapshot restore --bump-revision` leaves an empty value.
@@ -96,13 +118,10 @@ pub(crate) fn inspect(bolt: &BoltFile<'_>) -> Result<BackupContents, BackupError
             return Err(Corrupt("a value has a wrong revision"));
         }
         if seen.insert(hasher.hash_one(&entry.key)) && exists {
-            contents.keys += 1;
-            keep_sample(&mut samples, entry);
+            visit(entry)?;
         }
         Ok(ControlFlow::Continue(()))
-    })?;
-    contents.encrypted_samples = samples.into_values().collect();
-    Ok(contents)
+    })
 }
 
 fn keep_sample(samples: &mut BTreeMap<String, Vec<u8>>, entry: KeyValue) {
@@ -111,7 +130,7 @@ fn keep_sample(samples: &mut BTreeMap<String, Vec<u8>>, entry: KeyValue) {
         Some(known) => entry.value.len() < known.len(),
         None => samples.len() < MAX_SAMPLES,
     };
-    if is_wanted && entry.key.starts_with(b"/registry/") {
+    if is_wanted && entry.is_encrypted() {
         samples.insert(name, entry.value);
     }
 }

@@ -39,5 +39,7 @@ pub enum BackupError {
     #[error("it contains several databases, such as {0:?} and {1:?}; extract the right one")]
     Several(String, String),
     #[error(transparent)]
+    Secrets(#[from] crate::MissingSecretsKey),
+    #[error(transparent)]
     Io(#[from] io::Error),
 }

@@ -71,9 +71,9 @@ fn first_bytes(reader: &mut impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Removes one format.
-struct Unpacker<'a> {
-    format: &'static str,
-    scratch: &'a Path,
+pub(crate) struct Unpacker<'a> {
+    pub(crate) format: &'static str,
+    pub(crate) scratch: &'a Path,
 }
 
 impl Unpacker<'_> {
@@ -86,12 +86,12 @@ impl Unpacker<'_> {
     }
 
     /// Unlike [`io::copy`], tells a full disk from a damaged backup.
-    fn copy(&self, mut reader: impl Read) -> Result<File, BackupError> {
+    pub(crate) fn copy(&self, mut reader: impl Read) -> Result<File, BackupError> {
         let mut copy = tempfile::tempfile_in(self.scratch).map_err(|e| self.unwritable(e))?;
         let mut buffer = vec![0; 64 << 10];
         while copy.stream_position()? <= MAX_SIZE {
             match reader.read(&mut buffer).map_err(|e| self.damaged(e))? {
-                0 => return Ok(copy),
+                0 => return Ok(copy.rewind().map(|()| copy)?),
                 read => copy.write_all(&buffer[..read]).map_err(|e| self.unwritable(e))?,
             }
         }

@@ -3,6 +3,7 @@
 use muster_types::FeatureLevel;
 
 use super::age_keys::is_post_quantum;
+use super::fields::backup::BACKUP_RECIPIENTS;
 use super::fields::machine::RECOVERY_KEYS;
 use super::fields::snapshot_store::S3_RECIPIENTS;
 use super::problem::Problems;
@@ -33,7 +34,7 @@ pub fn check_one_kind(keys: &[String], name: impl Fn(usize) -> String) -> Result
 
 /// Reports the lists of a document or a patch that nothing could be encrypted for. `path` is its own path.
 pub(super) fn check(layer: &YamlNode, path: &str, problems: &mut Problems) {
-    for field in [&RECOVERY_KEYS, &S3_RECIPIENTS] {
+    for field in [&RECOVERY_KEYS, &S3_RECIPIENTS, &BACKUP_RECIPIENTS] {
         let keys = field.find(layer).unwrap_or_default();
         // An invalid item is reported already, and would shift the indexes.
         let is_whole = layer.at(field.path()).is_some_and(|list| list.items().len() == keys.len());

@@ -36,7 +36,7 @@ use super::patches::Patches;
 use super::problem::{ConfigError, ConfigProblem, Problems};
 use super::registry_config;
 use super::rules;
-use super::snapshot_store::{self, SnapshotStore};
+use super::snapshot_store::SnapshotStore;
 use super::snapshots::SnapshotSchedule;
 use super::telemetry::TelemetrySettings;
 use super::tree::child_path;
@@ -283,6 +283,8 @@ impl ClusterConfig {
             if objects.any(|one| one.has_newer_form()) { ManifestObject::LEVEL } else { least };
         let least = if self.needs_merging { least.max(MERGED_LISTS) } else { least };
         let least = if has_post_quantum(&self.base) { least.max(POST_QUANTUM_KEYS) } else { least };
+        let has_only_backups = self.snapshot_store().is_some_and(|it| it.recipients.is_empty());
+        let least = if has_only_backups { least.max(super::fields::backup::LEVEL) } else { least };
         patches.chain([&self.base]).map(|tree| level_of_keys(tree, "")).fold(least, Ord::max)
     }
 
@@ -322,6 +324,12 @@ impl ClusterConfig {
     /// Returns the bucket for those snapshots. No patch changes it.
     pub fn snapshot_store(&self) -> Option<SnapshotStore> {
         SnapshotStore::read(&self.base)
+    }
+
+    /// Returns the keys that backups are sealed for; `None` unless the field is set, even to an empty list.
+    pub fn backup_recipients(&self) -> Option<Vec<String>> {
+        let field = &super::fields::backup::BACKUP_RECIPIENTS;
+        self.base.at(field.path()).and_then(|_| field.find(&self.base))
     }
 
     /// Returns the operator's flags of etcd. No patch changes them.
@@ -567,7 +575,6 @@ fn read(text: &str, problems: &mut Problems) -> Option<(YamlNode, Patches, Vec<C
     let items = list_rules::without_instructions(&root);
     manifests::check_names(&items, problems);
     components::check(&items, problems);
-    snapshot_store::check(&root, problems);
     root.remove(PATCHES.path());
     Some((root, patches, blanks))
 }

@@ -21,7 +21,7 @@ use super::kubernetes::KubernetesConfig;
 use super::os::{HostConfig, InstallConfig};
 use super::problem::{ConfigError, ConfigProblem};
 use super::value::HostPort;
-use muster_types::{NodeName, OperatorKey, OperatorRole, Role, Subnet, UnixMillis};
+use muster_types::{ClusterId, NodeName, OperatorKey, OperatorRole, Role, Subnet, UnixMillis};
 
 /// Effective configuration of one node: checked, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,6 +64,8 @@ pub struct ClusterSection {
     pub founders: Vec<NodeName>,
     /// The time in which machines found the cluster without a permit; `None` for never.
     pub bootstrap_window: Option<Range<UnixMillis>>,
+    /// The lost cluster whose backup this one waits for.
+    pub rebuild_of: Option<ClusterId>,
     /// Never empty; at least one is an admin.
     pub operators: Vec<OperatorConfig>,
     /// Those for machines, etcd, Kubernetes and the front proxy; `None` for one that is generated.
@@ -175,7 +177,7 @@ impl NodeConfig {
     /// Settings that must be equal on every founder, keyed by their path in the document. Only
     /// public values; for the token, its id. At most 20 entries, each below 1,024 bytes.
     pub fn birth_fields(&self) -> BTreeMap<String, String> {
-        let ClusterSection { name, expect, founders, operators, .. } = &self.cluster;
+        let ClusterSection { name, expect, founders, operators, rebuild_of, .. } = &self.cluster;
         let mut named: Vec<&str> = founders.iter().map(NodeName::as_str).collect();
         named.sort_unstable();
         let token_id = self.token.expose().split('.').next().unwrap_or_default();
@@ -185,6 +187,7 @@ impl NodeConfig {
             ("cluster.founders".to_owned(), named.join(",")),
             ("machine.token".to_owned(), token_id.to_owned()),
         ]);
+        fields.extend(rebuild_of.map(|id| ("cluster.rebuildOf".to_owned(), id.to_string())));
         for OperatorConfig { name, key, role } in operators {
             fields.insert(format!("cluster.operators.{name}"), format!("{role} {key}"));
         }
@@ -205,6 +208,7 @@ impl ClusterSection {
             name: document.get(&cluster::CLUSTER_NAME),
             expect: document.get(&cluster::EXPECT),
             founders: document.get(&cluster::FOUNDERS),
+            rebuild_of: document.get(&cluster::REBUILD_OF),
             operators: document.items(&cluster::OPERATORS).map(operator).collect(),
             service_account_key: document.get(&authorities::SERVICE_ACCOUNT_KEY),
             authorities: authorities::PAIRS.map(|[certificate, key]| {

@@ -9,6 +9,7 @@
 
 pub(super) mod api_access;
 pub(super) mod authorities;
+pub(super) mod backup;
 pub(super) mod charts;
 pub(super) mod cluster;
 pub(super) mod components;
@@ -57,6 +58,7 @@ pub static CLUSTER_CONFIG: ConfigSchema = ConfigSchema::new(
     &[
         settings::ALL,
         snapshot_store::ALL,
+        backup::ALL,
         kubernetes_settings::ALL,
         dns::ALL,
         pod_network::ALL,

@@ -214,6 +214,7 @@ mod tests {
         for (settings, field) in [
             (json!({"cluster": {"releases": {"keys": []}}}), "cluster.releases"),
             (json!({"cluster": {"gitOps": {"enabled": false}}}), "cluster.gitOps"),
+            (json!({"cluster": {"backup": {"recipients": []}}}), "cluster.backup"),
             (
                 json!({"patches": [{"patch": {"cluster": {"healing": {}}}}]}),
                 "patches[0].patch.cluster.healing",

@@ -142,7 +142,7 @@ pub use tree::invisible_cause;
 pub use unit_files::UNIT_FILES_ADVICE;
 pub use value::BUNDLED;
 pub use worker_settings::settings_of_worker;
-pub use workers::{for_workers, is_scrubbed, scrub, without_keys, without_window};
+pub use workers::{for_workers, is_scrubbed, scrub, without_keys, without_secrets, without_window};
 
 /// Default state directory; the document or `--state-dir` overrides it.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/muster";

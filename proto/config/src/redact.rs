@@ -5,6 +5,7 @@ use serde_json::Value as Json;
 
 use super::cluster_config::NodeSettings;
 use super::fields::CLUSTER_CONFIG;
+use super::fields::backup::BACKUP_RECIPIENTS;
 use super::fields::charts::{ADDONS, HELM_CHARTS, VALUES};
 use super::fields::components::DROP_INS;
 use super::fields::kubernetes_settings::INLINE_CONTENTS;
@@ -25,7 +26,7 @@ use super::write;
 
 /// Returns the files without comments, and without the values that may be secrets: the contents of files,
 /// drop-ins and manifests, the keys among the kernel's parameters, the tags of logs, the credentials and certificates of
-/// registries, the secret for S3, the values of charts, and what this version does not know.
+/// registries, the secret for S3, the keys for backups, the values of charts, and what this version does not know.
 pub fn redact(files: &ConfigFiles) -> ConfigFiles {
     redact_changes(files, &ConfigFiles::new())
 }
@@ -117,8 +118,13 @@ pub(super) fn strip(node: &mut YamlNode, known: &Map) {
                 }
             }
             (Some(Shape::Value(entry)), _)
-                if ![FILE_CONTENT.path(), INLINE_CONTENTS.path(), S3_SECRET.path()]
-                    .contains(&entry.path()) => {}
+                if ![
+                    FILE_CONTENT.path(),
+                    INLINE_CONTENTS.path(),
+                    S3_SECRET.path(),
+                    BACKUP_RECIPIENTS.path(),
+                ]
+                .contains(&entry.path()) => {}
             _ => pair.node = redacted(),
         }
     }

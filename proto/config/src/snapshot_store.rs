@@ -8,7 +8,6 @@ use super::bucket_values::BucketPath;
 use super::fields::snapshot_store::{
     S3_CA, S3_ENDPOINT, S3_KEY_ID, S3_RECIPIENTS, S3_REGION, S3_RETENTION, S3_SECRET, S3_URL,
 };
-use super::problem::Problems;
 use super::tree::YamlNode;
 use super::value::REDACTED;
 
@@ -31,6 +30,7 @@ pub struct BucketAccess {
 pub struct SnapshotStore {
     pub path: BucketPath,
     pub access: BucketAccess,
+    /// They get snapshots of etcd alone.
     pub recipients: Vec<String>,
     /// `None`: nothing is deleted.
     pub retention_days: Option<u16>,
@@ -46,7 +46,8 @@ impl SnapshotStore {
             session_token: None,
             authorities: S3_CA.find(root).flatten(),
         };
-        let (recipients, retention_days) = (S3_RECIPIENTS.find(root)?, S3_RETENTION.find(root)?);
+        let recipients = S3_RECIPIENTS.find(root).unwrap_or_default();
+        let retention_days = S3_RETENTION.find(root)?;
         Some(Self { path: S3_URL.find(root)??, access, recipients, retention_days })
     }
 
@@ -72,17 +73,5 @@ impl SnapshotStore {
 
     pub(super) fn redact(&mut self) {
         self.access.secret = SecretText::new(REDACTED.to_owned());
-    }
-}
-
-/// Reports a bucket without a key to encrypt for.
-pub(super) fn check(root: &YamlNode, problems: &mut Problems) {
-    if root.at(S3_URL.path()).is_some()
-        && root
-            .at(S3_RECIPIENTS.path())
-            .is_none_or(|_| S3_RECIPIENTS.find(root) == Some(Vec::new()))
-    {
-        let why = "is required, because uploads are encrypted; `age-keygen` makes a key";
-        problems.add(root.line_of(S3_URL.path()), S3_RECIPIENTS.path(), why);
     }
 }

@@ -100,6 +100,15 @@ pub fn without_keys(text: &str) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(write::document(&root))).filter(|after| *after != before)
 }
 
+/// Returns a document without its tokens, its keys and its comments; `None` for a text that is no YAML.
+pub fn without_secrets(text: &str) -> Option<String> {
+    let mut root = tree::load(text, &mut Problems::default())?;
+    for path in secret_paths() {
+        remove_everywhere(&mut root, path);
+    }
+    Some(write::document(&root))
+}
+
 /// Returns true for a result of [`scrub`].
 pub fn is_scrubbed(text: &str) -> bool {
     text.starts_with(SCRUBBED)

@@ -55,6 +55,8 @@ with_call_actions! {
     OsMaintenance "os-maintenance" "a control-plane node admitted a request in the maintenance mode of Muster OS";
     Recover "recover" "the cluster was continued without its majority";
     EtcdRestore "etcd-restore" "a restore of etcd began, replaced the data, failed or was aborted";
+    Rebuild "rebuild" "a new cluster took the keys, the operators and the configuration of a backup, or finished its rebuild";
+    SetBackupKey "set-backup-key" "the cluster got a key for its backups, or the configuration replaced that key";
     TestSnapshot "test-snapshot" "a snapshot of etcd was requested as a test, and does not count as a backup";
     ApplyConfig "apply-config" "a new version of the configuration was made";
     ConfirmConfig "confirm-config" "a version on trial was confirmed";

@@ -3,13 +3,18 @@
 
 use super::super::field::Patchability::Never;
 use super::super::field::{ChangeImpact, Field, FieldDefinition, MappingList, Patchability};
-use super::super::kind;
+use super::super::kind::{self, Kind};
 use super::super::limits::{MAX_FOUNDERS, MAX_FOUNDING_OPERATORS};
 use super::table;
-use muster_types::{NodeName, OperatorKey, OperatorRole, UnixMillis};
+use muster_types::{ClusterId, NodeName, OperatorKey, OperatorRole, UnixMillis};
 
 pub(super) const SAME_FOR_ALL: Patchability =
     Never("the cluster's settings are the same for every node and cannot be patched");
+
+static CLUSTER_ID: Kind<ClusterId> =
+    Kind::text(["cluster id", "cluster ids"], "^[a-z2-7]{52}$", |text| {
+        text.parse().map_err(|_| "must be a whole cluster id, of 52 characters".to_owned())
+    });
 
 table! {
     CLUSTER_NAME: String = Field::required("cluster.clusterName", &kind::CLUSTER_NAME)
@@ -48,6 +53,13 @@ table! {
         .disturbs(ChangeImpact::BirthOnly)
         .doc("After this time, they join or wait for `musterctl bootstrap`.")
         .note("Without the section `bootstrapWindow`, they always do.");
+
+    REBUILD_OF: Option<ClusterId> = Field::optional("cluster.rebuildOf", &CLUSTER_ID, "an empty cluster")
+        .patchable(SAME_FOR_ALL)
+        .disturbs(ChangeImpact::BirthOnly)
+        .birth_field()
+        .doc("The cluster starts no Kubernetes until `musterctl restore` has given it a backup of this cluster.")
+        .note("`musterctl init --from-backup` sets it.");
 
     OPERATORS: MappingList = Field::items("cluster.operators", MAX_FOUNDING_OPERATORS)
         .not_empty("is empty: no operator could use the cluster; create a key with `musterctl init`")

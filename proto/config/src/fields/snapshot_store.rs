@@ -6,13 +6,11 @@ use super::super::bucket_values::{BucketPath, region, retention_days};
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
 use super::super::kind::Kind;
 use super::super::{SecretText, os, registries, registry_values};
+use super::backup::MAX_RECIPIENTS;
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 
 const LEVEL: FeatureLevel = FeatureLevel(6);
-
-/// Keys that a snapshot is encrypted for.
-const MAX_RECIPIENTS: usize = 16;
 
 static URL: Kind<BucketPath> = Kind::text(["`s3://BUCKET[/PREFIX]`", "URLs"], "^s3://", str::parse);
 static ENDPOINT: Kind<String> = Kind::text(["URL", "URLs"], "^https?://", registries::mirror);
@@ -27,7 +25,7 @@ table! {
         .level(LEVEL)
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
-        .doc("Bucket to which each control-plane node uploads its snapshots.");
+        .doc("Bucket to which each control-plane node uploads its backups.");
 
     S3_ENDPOINT: Option<String> = Field::optional("cluster.etcd.snapshots.s3.endpoint", &ENDPOINT, "that of AWS")
         .level(LEVEL)
@@ -59,14 +57,14 @@ table! {
         .disturbs(ChangeImpact::Live)
         .doc("Further authorities for the server's certificate.");
 
-    S3_RECIPIENTS: Vec<String> = Field::list("cluster.etcd.snapshots.s3.recipients", &os::kinds::AGE_RECIPIENT, MAX_RECIPIENTS, "required")
+    S3_RECIPIENTS: Vec<String> = Field::list("cluster.etcd.snapshots.s3.recipients", &os::kinds::AGE_RECIPIENT, MAX_RECIPIENTS, "only backups")
         .or_one()
         .set()
         .level(LEVEL)
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
-        .doc("Public keys of age. Each of their private keys decrypts a snapshot.")
-        .note("They are all post-quantum, which needs feature level 7, or all X25519.");
+        .doc("Public keys of age that get snapshots of etcd alone, besides the backups.")
+        .note("They are all post-quantum, or all X25519. Below feature level 7 the field is required, and takes only X25519.");
 
     S3_RETENTION: Option<u16> = Field::with_default("cluster.etcd.snapshots.s3.retention", &DAYS, "30d")
         .level(LEVEL)

@@ -79,6 +79,7 @@ cluster:
   fastFailover: «true|false»
   healing: {gracePeriod: «off|15m»}
   gitOps: {enabled: «false|true»}
+  backup: {recipients: «age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p|null»}
   rollouts: {gates: ['cephclusters.ceph.rook.io/rook/«a|b» status.ceph.health=HEALTH_OK']}
   releases:
     keys: [RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO«3|4», RWQf6LRCGA9i53mlYecO4IzT51TGPpvWucNSCh1CBM0QTaLn73Y7GFO5]

@@ -6,6 +6,7 @@ use muster_types::text::sanitize_within;
 
 use crate::field::{Content, FieldDefinition};
 use crate::fields::NODE_FILE;
+use crate::fields::backup::BACKUP_RECIPIENTS;
 use crate::fields::charts::{ADDONS, HELM_CHARTS, VALUES};
 use crate::fields::components::DROP_INS;
 use crate::fields::kubernetes_settings::INLINE_CONTENTS;
@@ -129,6 +130,7 @@ fn field_at(keys: &[&str]) -> Option<SecretField> {
     } else {
         let is_credential = logins.iter().any(of_registry)
             || is_at(S3_SECRET.path())
+            || matches!(below(keys, BACKUP_RECIPIENTS.path()), Some([] | [ITEM]))
             || is_entry_of(ENV.path())
             || is_entry_of(LOG_TAGS.path())
             || matches!(below(keys, SYSCTLS.path()), Some([name]) if is_secret(name))

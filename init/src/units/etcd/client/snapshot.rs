@@ -122,13 +122,31 @@ pub type SnapshotStream = BoxStream<'static, Result<Vec<u8>, EtcdCallError>>;
 
 /// Starts a snapshot of one member. The reader must verify it with [`SnapshotVerifier`].
 pub async fn stream(member: &MemberClient) -> Result<SnapshotStream, EtcdCallError> {
+    Ok(replies(member).await?.map_ok(|(chunk, _)| chunk).boxed())
+}
+
+/// Like [`stream`]. Also returns the bytes that the whole stream will have.
+pub async fn sized_stream(member: &MemberClient) -> Result<(u64, SnapshotStream), EtcdCallError> {
+    let mut replies = replies(member).await?;
+    let (first, remaining) = replies.try_next().await?.unwrap_or_default();
+    let size = remaining.saturating_add((first.len() + HASH_LENGTH) as u64);
+    let chunks = futures::stream::iter([Ok(first)]).chain(replies.map_ok(|(chunk, _)| chunk));
+    Ok((size, chunks.boxed()))
+}
+
+/// Returns each chunk with the bytes of the database that follow it.
+async fn replies(
+    member: &MemberClient,
+) -> Result<BoxStream<'static, Result<(Vec<u8>, u64), EtcdCallError>>, EtcdCallError> {
     let endpoint = member.endpoint();
     let replies = member.snapshot().await?;
     let chunks = unfold(Some(replies), move |replies| async move {
         let mut replies = replies?;
         let chunk = match timeout(CHUNK_TIMEOUT, replies.message()).await {
             Ok(Ok(None)) => return None,
-            Ok(Ok(Some(reply))) => return Some((Ok(reply.blob), Some(replies))),
+            Ok(Ok(Some(reply))) => {
+                return Some((Ok((reply.blob, reply.remaining_bytes)), Some(replies)));
+            }
             Ok(Err(status)) => Err(EtcdCallError::from_status(endpoint, "Snapshot", &status)),
             Err(_) => Err(EtcdCallError::deadline(endpoint, "Snapshot", CHUNK_TIMEOUT)),
         };
