@@ -218,6 +218,9 @@ impl ClusterState {
             | Command::ChangeRoles(_)
             | Command::SetStandby(_)
             | Command::SetFirstReleaseKeys(_)
+            | Command::SetBackupKey(_)
+            | Command::BeginRebuild(_)
+            | Command::FinishRebuild(_)
             | Command::RecordObjectChange(_)
             | Command::Remove(_)
             | Command::DeclareDestroyed(_)
@@ -321,7 +324,7 @@ impl ClusterState {
             Command::Recover(recover) => {
                 (recover.by, AuditAction::Recover, self.describe_recovery(recover))
             }
-            _ => return None,
+            other => super::rebuild::describe(other)?,
         };
         Some((actor, action, subject, true))
     }

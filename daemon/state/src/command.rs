@@ -6,6 +6,7 @@
 
 mod gitops;
 mod merging;
+mod rebuild;
 mod request_id;
 mod restore;
 mod roles;
@@ -26,6 +27,10 @@ pub use self::gitops::{
     RecordObjectChange,
 };
 pub use self::merging::{AbsorbCluster, FormerMembers, GiveWay, GiveWayNotice};
+pub use self::rebuild::{
+    BackedUpState, BeginRebuild, FinishRebuild, InheritedKubernetes, InheritedRotation,
+    InheritedState, KubernetesAuthorities, RestoredBackup, SetBackupKey,
+};
 pub use self::request_id::RequestId;
 pub use self::restore::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
 pub use self::roles::{ChangeRoles, Promotion, RecordNodeFile, SetStandby};
@@ -142,6 +147,12 @@ pub enum Command {
     GiveWay(Box<GiveWay>),
     /// Records the members of a cluster that has given way. A repetition is harmless.
     AbsorbCluster(Box<AbsorbCluster>),
+    /// Sets or ends the key that backups are sealed for. A repetition is harmless.
+    SetBackupKey(SetBackupKey),
+    /// Takes the keys, the operators and the configuration of a backup. A repetition is harmless.
+    BeginRebuild(Box<BeginRebuild>),
+    /// Ends a rebuild whose etcd is restored. A repetition is harmless.
+    FinishRebuild(FinishRebuild),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),
@@ -250,6 +261,9 @@ pub struct FoundCluster {
     pub verifier: TokenVerifier,
     /// SHA-256 of the configuration document: version 1.
     pub config_digest: [u8; 32],
+    /// The lost cluster whose backup this one waits for. It is a birth field, so every founder reads it at any feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild_of: Option<ClusterId>,
 }
 
 /// A founder, as the birth certificate names it.

@@ -33,7 +33,8 @@ use crate::{
 };
 
 /// Fields of the state whose keys are data.
-const MAPS: [&str; 11] = [
+const MAPS: [&str; 12] = [
+    "config_files",
     "consents",
     "files",
     "operators",
@@ -160,6 +161,7 @@ fn later_commands() -> Vec<(&'static str, Command)> {
     let mut commands = vec![("add-release-with-kubernetes", add(release))];
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
     commands.extend(crate::restore::tests::samples().into_iter().chain(merging::samples()));
+    commands.extend(crate::rebuild::tests::samples());
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands.push(("record-progress", Command::RecordProgress(crate::progress::tests::sample())));
     commands
@@ -349,6 +351,9 @@ fn every_command_has_a_sample() {
         Command::RecordProgress(_) => 42,
         Command::GiveWay(_) => 43,
         Command::AbsorbCluster(_) => 44,
+        Command::SetBackupKey(_) => 45,
+        Command::BeginRebuild(_) => 46,
+        Command::FinishRebuild(_) => 47,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -356,7 +361,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..45).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..48).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

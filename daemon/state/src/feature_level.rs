@@ -110,6 +110,10 @@ pub const KEPT_ABORTS: FeatureLevel = FeatureLevel(7);
 /// The level from which the cluster notices and repairs restored disks.
 pub const ONE_HISTORY: FeatureLevel = FeatureLevel(7);
 
+/// The level of backups of the whole cluster, and of rebuilds. From it on, every API server has the cluster's id in its
+/// certificate.
+pub const BACKUPS: FeatureLevel = FeatureLevel(7);
+
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
     if cfg!(feature = "next") { FeatureLevel(RELEASED.0 + 1) } else { RELEASED };
@@ -134,6 +138,7 @@ impl Command {
         match self {
             Self::Once(once) => once.command.feature_level().max(REQUEST_IDS),
             Self::SetFirstReleaseKeys(_) => FIRST_RELEASE_KEYS,
+            Self::SetBackupKey(_) | Self::BeginRebuild(_) | Self::FinishRebuild(_) => BACKUPS,
             Self::Remove(remove) if remove.erases_keys => KEY_ERASURE,
             Self::DeclareDestroyed(declare) if matches!(declare.by, AuditActor::Node(_)) => KEY_ERASURE,
             Self::Remove(RemoveMember { by: AuditActor::RemoteOperator(_), .. })

@@ -185,6 +185,7 @@ pub fn found(founders: u8) -> FoundCluster {
         token: founding_token(),
         verifier: verifier(1),
         config_digest: [5; 32],
+        rebuild_of: None,
     }
 }
 

@@ -61,6 +61,7 @@ impl ClusterState {
             self.operators.insert(*public_key, operator);
         }
         self.tokens.install_founding(at, found.token.clone(), found.verifier.clone());
+        self.rebuild = found.rebuild_of.map(super::Rebuild::of);
         self.birth = Some(FoundingRecord {
             cluster_id: found.cluster_id,
             cluster_name: found.cluster_name.clone(),

@@ -11,6 +11,7 @@ mod admit;
 mod applicants;
 mod audit;
 mod authorities;
+mod backup_key;
 mod checkpoint;
 pub mod codec;
 pub mod command;
@@ -41,6 +42,7 @@ mod progress;
 #[cfg(test)]
 mod properties;
 mod quorum;
+mod rebuild;
 mod recovery;
 mod releases;
 mod removal;
@@ -82,6 +84,7 @@ pub use members::{Member, PowerAction, Tombstone};
 pub use operators::OPERATOR_CHANGES;
 pub use outcome::{CommandOutcome, CommandRefusal, RefusalKind};
 pub use progress::{Era, RecordProgress};
+pub use rebuild::{AWAITS_RESTORE, Rebuild, RebuildStage};
 pub use recovery::{LogEnd, RecoveryPlan, SurvivingNode, decide_recovery};
 pub use removal::{RemovalLoss, RemovalPlan, RemovalStep, decide_removal};
 pub use requests::{KEPT_RESULTS, MAX_KEPT_REPLY, RequestResult};
@@ -150,6 +153,10 @@ pub struct ClusterState {
     progress: progress::Progress,
     #[serde(skip_serializing_if = "codec::is_default")]
     merging: merging::Merging,
+    #[serde(skip_serializing_if = "codec::is_default")]
+    backup_key: backup_key::BackupKey,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rebuild: Option<Rebuild>,
     /// The token that was deleted last.
     #[cfg(feature = "next")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -249,6 +256,9 @@ impl ClusterState {
             Command::RecordNodeFile(record) => self.record_node_file(record),
             Command::SetFirstReleaseKeys(set) => self.set_first_release_keys(set),
             Command::RecordObjectChange(record) => self.record_object_change(at, record),
+            Command::SetBackupKey(set) => self.set_backup_key(set),
+            Command::BeginRebuild(begin) => self.begin_rebuild(at, begin),
+            Command::FinishRebuild(finish) => self.finish_rebuild(at, finish),
             #[cfg(feature = "next")]
             Command::DeleteToken(delete) => self.delete_token(delete),
         }

@@ -192,6 +192,7 @@ fn commands() -> Result<Vec<Command>> {
         token: id.clone(),
         verifier,
         config_digest: [5; 32],
+        rebuild_of: None,
     }))];
     commands.extend((0..3).map(|number| {
         Command::Report(MemberReport {

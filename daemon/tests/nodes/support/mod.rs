@@ -246,6 +246,7 @@ impl Lab {
             token: self.token.id().clone(),
             verifier: self.token.verifier(),
             config_digest: [5; 32],
+            rebuild_of: None,
         }))
     }
 
