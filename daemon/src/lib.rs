@@ -6,6 +6,7 @@
 
 pub mod api;
 pub mod audit;
+mod backup;
 pub mod config;
 mod controller;
 pub mod disruption;

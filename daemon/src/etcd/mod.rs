@@ -13,6 +13,5 @@ pub mod restore;
 pub mod saved_snapshots;
 pub mod snapshot;
 pub(crate) mod snapshot_source;
-pub mod snapshots;
 pub mod unit;
 pub(crate) mod workloads;

@@ -2,10 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_state::ClusterState;
+use muster_types::NodeId;
 use muster_units::units::etcd::client::snapshot::{self, SaveError, VerifiedSnapshot};
-use muster_units::units::etcd::client::{EtcdCallError, MemberClient};
+use muster_units::units::etcd::client::{AlarmKind, EtcdCallError, MemberClient};
 
-use crate::pki::etcd_clients::CreateEtcdClientError;
+use crate::pki::etcd_clients::{CreateEtcdClientError, EtcdClients};
+use crate::process::clock;
 
 /// Free space that a snapshot must leave on the disk.
 #[derive(Debug, Clone, Copy)]
@@ -38,20 +41,43 @@ pub enum SnapshotError {
     Save(#[from] SaveError),
 }
 
+/// Returns this node's member, if its data may displace earlier snapshots: it has a majority, and does not differ from it.
+pub(crate) async fn own_sound_member(
+    clients: &mut EtcdClients,
+    state: &ClusterState,
+    me: &NodeId,
+) -> Result<MemberClient, SnapshotError> {
+    let member = clients.member(state, me, clock::now())?;
+    member.get(b"health").await?;
+    if member.alarms().await?.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+        return Err(SnapshotError::Corrupt);
+    }
+    Ok(member)
+}
+
 /// Saves and verifies a snapshot.
 pub async fn save(
     member: &MemberClient,
     file: &Path,
     reserve: MinFreeSpace,
 ) -> Result<VerifiedSnapshot, SnapshotError> {
+    check_space(member, file.parent().unwrap_or(file), reserve).await?;
+    Ok(snapshot::save(member, file).await?)
+}
+
+/// Checks that a copy of the member's data in this directory leaves the reserve free.
+pub(crate) async fn check_space(
+    member: &MemberClient,
+    directory: &Path,
+    reserve: MinFreeSpace,
+) -> Result<(), SnapshotError> {
     let size = member.status().await?.db_size;
     let needed = size.saturating_mul(1 + reserve.copies).saturating_add(reserve.bytes);
-    let directory = file.parent().unwrap_or(file);
     let disk = rustix::fs::statvfs(directory)
         .map_err(|source| SnapshotError::Disk { path: directory.to_owned(), source })?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free < needed {
         return Err(SnapshotError::Space { path: directory.to_owned(), needed, free });
     }
-    Ok(snapshot::save(member, file).await?)
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! The status of this node as a message, and the rules that judge the health of the cluster.
 
 pub(crate) mod addons;
+mod backups;
 mod blanks;
 pub(crate) mod blocked_ports;
 mod charts;

@@ -144,8 +144,10 @@ pub(super) fn missing_snapshot(inputs: &HealthInputs) -> RuleOutcome {
     let nodes = inputs.answering().filter(|node| is_control_plane(state, &node.name));
     let scheduled: Vec<_> = nodes.filter_map(|node| node.snapshots.as_ref()).collect();
     let is_uploaded = scheduled.iter().any(|of| of.last_upload_ms.is_some());
+    let next = super::backups::has_key(state).then(|| "backup cluster.backup".to_owned());
+    let finding = |text: String| Finding { text, node: None, next: next.clone() };
     if overdue.is_some() || is_uploaded || last_download(state).is_some() {
-        return found(overdue);
+        return found(overdue.map(finding));
     }
     let text = if inputs.silent.iter().any(|node| state.is_control_plane(node)) {
         "the nodes that answer know of no snapshot outside of the cluster"
@@ -154,13 +156,14 @@ pub(super) fn missing_snapshot(inputs: &HealthInputs) -> RuleOutcome {
     } else {
         "no snapshot has left the cluster yet; the scheduled ones are only on its own disks"
     };
-    RuleOutcome::NotDue(text.to_owned().into())
+    RuleOutcome::NotDue(finding(text.to_owned()))
 }
 
-/// Returns the time of the last snapshot that an operator has taken.
+/// Returns the time of the last snapshot or backup that an operator has taken.
 fn last_download(state: &ClusterState) -> Option<UnixMillis> {
-    let action = AuditAction::EtcdSnapshot.as_str();
-    state.audit().rfind(|entry| entry.action == action && entry.is_ok()).map(|entry| entry.time)
+    let actions = [AuditAction::EtcdSnapshot, AuditAction::TakeBackup].map(AuditAction::as_str);
+    let last = state.audit().rfind(|entry| actions.contains(&&*entry.action) && entry.is_ok());
+    last.map(|entry| entry.time)
 }
 
 /// Finds the workers that have a name or an address of the API servers. Their kubelets get no certificate for it.

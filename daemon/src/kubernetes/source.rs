@@ -297,7 +297,9 @@ impl SpecSource {
 
     async fn issue(&self, cert_sans: &[String]) -> Result<NodeKeys, String> {
         let group = self.node.status.group().ok_or("Raft has not started")?;
-        match group.state().kubernetes() {
+        let state = group.state();
+        match state.kubernetes() {
+            _ if state.awaits_restore() => {}
             None => self.enable(&group).await?,
             Some(agreed) => self.compare(agreed),
         }

@@ -63,6 +63,7 @@ impl FoundingInputs {
             token: token.id().clone(),
             verifier: token.verifier(),
             config_digest: digest,
+            rebuild_of: config.cluster.rebuild_of,
         };
         let imported =
             imported_authorities::read(config).filter_map(|(_, read)| read.ok()).collect();

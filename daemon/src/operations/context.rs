@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::audit::deferred::DeferredAudit;
+use crate::backup::take::BackupTaker;
 use crate::disruption::participant::Participant;
 use crate::etcd::comparison::EtcdDataComparison;
 use crate::operation_error::OperationError;
@@ -93,6 +94,11 @@ impl Operations {
             etcd_comparison,
             liveness,
         }
+    }
+
+    pub(crate) fn backup_taker(&self) -> BackupTaker {
+        let uploads = self.participant.releases.store().clone();
+        BackupTaker { group: self.group.clone(), node: Arc::clone(&self.node), uploads }
     }
 
     /// Returns the liveness of the members, as gossip has it now.

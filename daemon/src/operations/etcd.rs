@@ -216,6 +216,7 @@ mod tests {
             token: "foundingaa".parse().unwrap(),
             verifier: TokenVerifier::from_bytes(&[1; 64]).unwrap(),
             config_digest: [5; 32],
+            rebuild_of: None,
         }));
         let late = admit("cp-2", 2, Role::ControlPlane);
         let now = UnixMillis::from_millis(1_700_000_000_000);

@@ -132,6 +132,10 @@ impl<'a> KubernetesCertificateIssuer<'a> {
         cert_sans: &[String],
         now: SystemTime,
     ) -> Result<Self, String> {
+        // Without certificates no unit starts, and so no pod.
+        if state.awaits_restore() {
+            return Err(muster_state::AWAITS_RESTORE.to_owned());
+        }
         let (authorities, parameters) =
             state.authorities().zip(state.kubernetes()).ok_or(NOT_ENABLED)?;
         let member = state.member(node).ok_or("the node is not in the registry yet")?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_types::wire::NOT_BEGUN_METADATA;
 use muster_types::{NodeId, OperatorKey};
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -29,6 +30,8 @@ pub(crate) struct OperatorContext {
     /// The calls that this API has answered.
     pub(super) api_calls: ApiCallMetrics,
     pub(super) running_releases: RunningReleases,
+    /// One permit, for the backup that an operator has asked for.
+    pub(super) backups: Arc<Semaphore>,
 }
 
 /// An operator as the caller of operations, and the node that its call names.
@@ -57,6 +60,7 @@ impl OperatorContext {
             operations,
             api_calls,
             running_releases: RunningReleases::default(),
+            backups: Arc::new(Semaphore::new(1)),
         }
     }
 

@@ -130,7 +130,7 @@ impl OperatorContext {
     }
 
     /// Returns the member that the caller names, else all that it may use. This node's own comes first.
-    fn snapshot_members(
+    pub(super) fn snapshot_members(
         &self,
         caller: &CallContext,
         state: &ClusterState,

@@ -29,7 +29,11 @@ impl From<UnfitBackup> for Status {
 }
 
 /// The backup may have a release that was uninstalled by mistake, and the request would delete its claims again.
+/// In a rebuild, the configuration is as old as the data.
 fn check_charts(state: &ClusterState) -> Result<(), Status> {
+    if state.awaits_restore() {
+        return Ok(());
+    }
     let charts = agreed::of_state(state).map_or_default(|config| config.charts());
     charts.iter().find(|chart| chart.source.is_none()).map_or(Ok(()), |chart| {
         Err(Status::failed_precondition(format!(

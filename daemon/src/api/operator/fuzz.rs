@@ -39,6 +39,7 @@ fn founded() -> ClusterState {
         token: "foundingaa".parse().expect("a token id"),
         verifier: muster_pki::token::TokenVerifier::from_bytes(&[1; 64]).expect("64 bytes"),
         config_digest: [5; 32],
+        rebuild_of: None,
     };
     let command = Command::FoundCluster(Box::new(found));
     let now = UnixMillis::from_millis(1_700_000_000_000);

@@ -13,8 +13,8 @@ use crate::health::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::{HealthInputs, InputCost};
 use crate::health::{
-    addons, charts, checks, etcd, history, rollouts, secrets, self_management, time_sources,
-    traffic, warnings,
+    addons, backups, charts, checks, etcd, history, rollouts, secrets, self_management,
+    time_sources, traffic, warnings,
 };
 
 /// The effect of a finding on `musterctl health`.
@@ -50,6 +50,15 @@ impl Condition {
 
 /// In the order of the output. Each unit of Kubernetes adds `UNIT-ready` after the last failure.
 pub(super) const CONDITIONS: &[Condition] = &[
+    Condition {
+        id: "rebuild",
+        name: "the cluster has its backup",
+        severity: Failure,
+        scope: If(muster_state::ClusterState::awaits_restore),
+        reads: &[State],
+        next: "restore",
+        rule: |_| found(["this cluster replaces a lost one, and waits for its data".to_owned()]),
+    },
     Condition {
         id: "etcd-quorum",
         name: "etcd has a quorum",
@@ -409,6 +418,15 @@ pub(super) const CONDITIONS: &[Condition] = &[
         reads: &[ControlPlane],
         next: "etcd snapshots",
         rule: |of| of.each_node(warnings::failed_snapshot),
+    },
+    Condition {
+        id: "backup-key",
+        name: "a backup can rebuild the cluster",
+        severity: Warning,
+        scope: If(|state| !state.awaits_restore()),
+        reads: &[Config],
+        next: "backup key backup.key",
+        rule: backups::missing_key,
     },
     Condition {
         id: "etcd-member-changes",

@@ -30,7 +30,6 @@ use crate::etcd::live_restore::{EtcdRestoreController, start_after_restore};
 use crate::etcd::outlier::OutlierController;
 use crate::etcd::peers;
 use crate::etcd::restore::EtcdRestoreSource;
-use crate::etcd::snapshots::SnapshotController;
 use crate::etcd::unit::EtcdUnitController;
 use crate::history::guard::HistoryGuard;
 use crate::history::marker::WentBack;
@@ -334,9 +333,6 @@ impl EtcdParts {
             status: status.clone(),
         };
         tasks.spawn("etcd-unit", unit.run(stop.clone()));
-        let paths = Arc::clone(&node.paths);
-        let snapshots = SnapshotController::new(group.clone(), paths, status.clone());
-        tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
         Ok(comparison)
     }
 }

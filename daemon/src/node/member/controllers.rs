@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::MemberTasks;
 use crate::audit::leader_events::LeaderEventController;
+use crate::backup::snapshots::SnapshotController;
 use crate::config::trial::TrialController;
 use crate::controller::{Controller, Runtime};
 use crate::etcd::membership::EtcdMembershipController;
@@ -43,6 +44,8 @@ pub(super) fn start(
     leader.add(GitOpsController::new);
     let survey = SurveyController::new(Arc::clone(operations), status.clone());
     tasks.spawn(SurveyController::NAME, runtime.always(survey));
+    let snapshots = SnapshotController::new(operations.backup_taker(), status.clone());
+    tasks.spawn("etcd-snapshots", snapshots.run(stop.clone()));
 }
 
 struct LeaderTasks<'a> {

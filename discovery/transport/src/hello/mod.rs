@@ -5,6 +5,7 @@
 //! replies. [`HelloSession`] is the dialler's side.
 
 mod client;
+pub mod former_members;
 pub mod permit;
 mod server;
 mod session;

@@ -122,7 +122,7 @@ fn the_graph_holds_what_is_known_to_be_linked() -> Result<()> {
 }
 
 /// The folders of `daemon/src`. Each imports only those before it.
-const DAEMON_LAYERS: [&str; 25] = [
+const DAEMON_LAYERS: [&str; 26] = [
     "process",
     "machine",
     "raft",
@@ -135,6 +135,7 @@ const DAEMON_LAYERS: [&str; 25] = [
     "audit",
     "membership",
     "etcd",
+    "backup",
     "history",
     "health",
     "disruption",

@@ -1,19 +1,17 @@
-//! Saves snapshots of this node's etcd on a schedule, uploads them, and deletes old ones. Needs no
+//! Saves snapshots of this node's etcd on a schedule, starts an upload after each, and deletes old ones. Needs no
 //! Raft leader, and no problem of it makes the node unready.
 
 mod schedule;
 mod upload;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use muster_config::{SnapshotSchedule, SnapshotStore};
+use muster_config::SnapshotSchedule;
 use muster_state::ClusterState;
+use muster_types::UnixMillis;
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
-use muster_types::{ConfigVersion, UnixMillis};
-use muster_units::units::etcd::client::AlarmKind;
 use muster_units::units::etcd::client::snapshot::SaveError;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
@@ -21,17 +19,17 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::schedule::Schedule;
-use self::upload::{HOOK, Upload, Uploaded};
+use self::upload::{Destination, HOOK, Upload, Uploaded};
+use super::recipients;
+use super::take::BackupTaker;
 use crate::config::agreed;
 use crate::etcd::saved_snapshots;
 use crate::etcd::snapshot::{self as etcd_snapshot, MinFreeSpace, ROLLOUT_RESERVE, SnapshotError};
-use crate::machine::node_paths::NodePaths;
 use crate::machine::state_dir::SNAPSHOTS;
 use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::process::clock_steps::BackoffStart;
 use crate::process::tick::next_tick;
-use crate::raft::RaftGroup;
 use crate::status::SnapshotFiles;
 use crate::status::{SnapshotStatus, StatusWriter};
 
@@ -78,77 +76,70 @@ impl Retry {
 
 /// State of the controller.
 #[derive(Debug)]
-pub struct SnapshotController {
-    group: RaftGroup,
-    paths: Arc<NodePaths>,
+pub(crate) struct SnapshotController {
+    taker: BackupTaker,
     status: StatusWriter,
     etcd: EtcdClients,
     /// The last settings that this version could read. Without any, nothing is saved or deleted.
     settings: Option<SnapshotSchedule>,
-    store: Option<SnapshotStore>,
-    /// The bucket has changed, and may lack the newest snapshot.
-    is_store_new: bool,
+    destination: Option<Destination>,
+    /// The bucket or the keys have changed, so the last upload does not count.
+    is_destination_new: bool,
     files: SnapshotFiles,
     saving: Retry,
     uploading: Retry,
-    /// The reason why the last upload has not deleted the old ones.
-    pruning_problem: Option<String>,
+    /// That of the last upload that has succeeded.
+    upload_problem: Option<String>,
     /// At most one task. A slow store delays no snapshot.
     upload: JoinSet<Result<Uploaded, String>>,
 }
 
 impl SnapshotController {
-    pub fn new(group: RaftGroup, paths: Arc<NodePaths>, status: StatusWriter) -> Self {
+    pub(crate) fn new(taker: BackupTaker, status: StatusWriter) -> Self {
         Self {
-            group,
-            paths,
+            taker,
             status,
             etcd: EtcdClients::default(),
             settings: None,
-            store: None,
-            is_store_new: false,
+            destination: None,
+            is_destination_new: false,
             files: SnapshotFiles::default(),
             saving: Retry::default(),
             uploading: Retry::default(),
-            pruning_problem: None,
+            upload_problem: None,
             upload: JoinSet::new(),
         }
     }
 
     /// Runs until `stop`.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(Box::pin(self.run_passes())).await;
     }
 
     async fn run_passes(&mut self) {
-        let (mut version, mut last_pass) = (ConfigVersion::NONE, Instant::now());
+        let (mut known, mut last_pass) = (None, Instant::now());
         // A node that never finds a majority again lists them too.
         let problem = self.prune().await.err();
         self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
         loop {
             next_tick(POLL_INTERVAL).await;
             // Until then the configuration may be an earlier one, with a lower `keep`.
-            let state = self.group.state();
-            if state.index() < self.group.index_at_start() {
+            let state = self.taker.group.state();
+            if state.index() < self.taker.group.index_at_start() || state.awaits_restore() {
                 continue;
             }
-            let is_new = std::mem::replace(&mut version, state.config_version()) != version;
+            let inputs = Some((state.config_version(), state.backup_key().map(str::to_owned)));
+            let is_new = inputs != known;
             if is_new {
-                if let Ok(config) = agreed::of_state(&state) {
-                    let before = std::mem::replace(&mut self.store, config.snapshot_store());
-                    self.is_store_new |= self.settings.is_some() && before != self.store;
-                    self.pruning_problem.take_if(|_| before != self.store);
-                    self.settings = Some(config.snapshots());
-                }
-                (self.saving, self.uploading) = Default::default();
+                known = inputs;
+                self.read_settings(&state);
             }
             let uploaded = self.upload.try_join_next();
             let must_pass = is_new || uploaded.is_some() || last_pass.elapsed() >= RESYNC_INTERVAL;
             if let Some(result) = uploaded {
                 let result = result.map_err(|error| error.to_string()).flatten();
-                self.is_store_new |= result.is_err() && self.store.is_some();
-                self.uploading
-                    .record(result.map(|done| self.pruning_problem = done.pruning_problem));
+                self.is_destination_new |= result.is_err() && self.destination.is_some();
+                self.uploading.record(result.map(|done| self.upload_problem = done.problem));
             }
             if self.saving.is_allowed() && (must_pass || self.is_due(&state)) {
                 let result = self.pass(&state).await;
@@ -159,15 +150,31 @@ impl SnapshotController {
             }
             self.start_upload();
             let problem = self.saving.problem().or_else(|| self.uploading.problem());
-            let problem = problem.or_else(|| self.pruning_problem.clone());
+            let problem = problem.or_else(|| self.upload_problem.clone());
             let problem = problem.or_else(|| self.files.problem.clone());
             self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
         }
     }
 
+    fn read_settings(&mut self, state: &ClusterState) {
+        (self.saving, self.uploading) = Default::default();
+        let Ok(config) = agreed::of_state(state) else { return };
+        let recipients = recipients::of_backups(state, &config);
+        let destination = config.snapshot_store().map(|store| Destination { store, recipients });
+        if self.settings.is_some() && destination != self.destination {
+            self.is_destination_new = true;
+            self.upload_problem = None;
+            // It may be stuck at the former server.
+            self.upload = JoinSet::new();
+        }
+        (self.settings, self.destination) = (Some(config.snapshots()), destination);
+    }
+
+    /// A bucket gets its first upload at once.
     fn is_due(&self, state: &ClusterState) -> bool {
         let last = self.files.saved.last().map(|last| last.time);
-        self.schedule(state).is_some_and(|schedule| schedule.is_due(last, clock::now_millis()))
+        let is_first = last.is_none() && self.destination.is_some();
+        self.schedule(state).is_some_and(|it| is_first || it.is_due(last, clock::now_millis()))
     }
 
     /// `None` while this node takes no snapshots.
@@ -176,12 +183,12 @@ impl SnapshotController {
         Some(Schedule {
             founded_at: state.birth()?.founded_at,
             interval: self.settings?.interval?,
-            rank: (nodes.iter().position(|node| *node == self.group.me())?, nodes.len()),
+            rank: (nodes.iter().position(|node| *node == self.taker.group.me())?, nodes.len()),
         })
     }
 
     fn directory(&self) -> PathBuf {
-        self.paths.state_dir.join(SNAPSHOTS)
+        self.taker.node.paths.state_dir.join(SNAPSHOTS)
     }
 
     async fn pass(&mut self, state: &ClusterState) -> Result<(), String> {
@@ -209,12 +216,8 @@ impl SnapshotController {
     }
 
     async fn save(&mut self, state: &ClusterState, now: UnixMillis) -> Result<(), SnapshotError> {
-        let member = self.etcd.member(state, &self.group.me(), clock::now())?;
-        // The data of a member that has no majority, or differs from it, must not displace the earlier snapshots.
-        member.get(b"health").await?;
-        if member.alarms().await?.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-            return Err(SnapshotError::Corrupt);
-        }
+        let me = self.taker.group.me();
+        let member = etcd_snapshot::own_sound_member(&mut self.etcd, state, &me).await?;
         let directory = self.directory();
         muster_files::create_private_directory(&directory).map_err(SaveError::from)?;
         let path = saved_snapshots::next_path(&directory, self.files.saved.last(), now);
@@ -225,16 +228,13 @@ impl SnapshotController {
 
     /// Begins to upload the newest snapshot, if there is a destination.
     fn start_upload(&mut self) {
-        let hooks = Some(self.paths.config_dir.clone())
+        let hooks = Some(self.taker.node.paths.config_dir.clone())
             .filter(|dir| dir.join(HOOK).symlink_metadata().is_ok());
-        let has_destination = hooks.is_some() || self.store.is_some();
-        let newest = self
-            .files
-            .saved
-            .last()
-            .filter(|one| has_destination && (!one.is_uploaded || self.is_store_new));
-        let state = self.group.state();
-        let Some((snapshot, birth)) = newest.cloned().zip(state.birth()) else {
+        let has_destination = hooks.is_some() || self.destination.is_some();
+        let newest = self.files.saved.last();
+        let newest =
+            newest.filter(|one| has_destination && (!one.is_uploaded || self.is_destination_new));
+        let Some(snapshot) = newest.cloned() else {
             if self.upload.is_empty() {
                 self.uploading = Retry::default();
             }
@@ -243,10 +243,9 @@ impl SnapshotController {
         if !self.upload.is_empty() || !self.uploading.is_allowed() {
             return;
         }
-        self.is_store_new = false;
-        let (node, store) = (state.name_or_id(&self.group.me()), self.store.clone());
-        let cluster = format!("{}-{}", birth.cluster_name, birth.cluster_id.short());
-        self.upload.spawn(Box::pin(Upload { snapshot, node, cluster, store, hooks }.run()));
+        self.is_destination_new = false;
+        let (taker, destination) = (self.taker.clone(), self.destination.clone());
+        self.upload.spawn(Box::pin(Upload { taker, snapshot, destination, hooks }.run()));
     }
 }
 

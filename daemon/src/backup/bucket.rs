@@ -1,0 +1,59 @@
+//! This cluster's directory in the bucket of its configuration.
+
+use std::fs::File;
+
+use anyhow::Context as _;
+use muster_backup::{Bucket, expired};
+use muster_config::SnapshotStore;
+use muster_state::FoundingRecord;
+use muster_types::{NodeName, UnixMillis};
+use tokio::task::spawn_blocking;
+
+/// Each cluster has a directory of its own, so none deletes the objects of another.
+#[derive(Debug)]
+pub(crate) struct BucketDirectory {
+    bucket: Bucket,
+    store: SnapshotStore,
+    key: String,
+}
+
+impl BucketDirectory {
+    pub(crate) async fn open(store: SnapshotStore, of: &FoundingRecord) -> anyhow::Result<Self> {
+        let (path, access) = (store.path.clone(), store.access.clone());
+        let opened = spawn_blocking(move || Bucket::open(&path, &access)).await?;
+        let bucket = opened.with_context(|| format!("cannot upload to {}", store.path))?;
+        let key = format!("{}/{}-{}", store.path.key, of.cluster_name, of.cluster_id.short());
+        Ok(Self { bucket, key: key.trim_start_matches('/').to_owned(), store })
+    }
+
+    /// Returns the URL of the new object. It has no time limit: the bucket ends an upload that makes no progress.
+    pub(crate) async fn put(
+        &self,
+        (time, node, suffix): (UnixMillis, &NodeName, &str),
+        file: File,
+    ) -> anyhow::Result<String> {
+        let seconds = UnixMillis::from_millis(time.as_millis() / 1000 * 1000);
+        let time = seconds.to_rfc3339().replace(".000", "").replace([':', '-'], "");
+        let key = format!("{}/{time}-{node}{suffix}", self.key);
+        let stored = self.bucket.put(&key, file).await;
+        stored.map_err(|error| anyhow::anyhow!("cannot upload to {}: {error}", self.store.path))?;
+        Ok(format!("s3://{}/{key}", self.store.path.bucket))
+    }
+
+    /// Deletes the old objects whose names end with `suffix`. Returns the reason why some stay.
+    pub(crate) async fn prune(&self, suffix: &str) -> Option<String> {
+        let days = self.store.retention_days?;
+        let pruned = async {
+            let all = self.bucket.list(&self.key).await?;
+            for old in expired(&all, days).iter().filter(|old| old.key.ends_with(suffix)) {
+                self.bucket.delete(&old.key).await?;
+            }
+            anyhow::Ok(())
+        };
+        let error = pruned.await.err()?;
+        let path = &self.store.path;
+        Some(format!(
+            "cannot delete old uploads in {path}: {error}; allow that, or set `retention: off`"
+        ))
+    }
+}

@@ -1,0 +1,7 @@
+//! Backups of the whole cluster, and the schedule that saves snapshots and uploads both.
+
+pub(crate) mod bucket;
+mod parts;
+pub(crate) mod recipients;
+pub(crate) mod snapshots;
+pub(crate) mod take;
