@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 /// Commands that have a line of their own, with a shorter text than their help.
-const EVERYDAY: [(&str, &str); 10] = [
+const EVERYDAY: [(&str, &str); 11] = [
     ("status", "Show whether each node is ready, and what it waits for"),
     ("health", "Check the cluster"),
     ("dashboard", "Watch the cluster on one screen"),
@@ -13,12 +13,13 @@ const EVERYDAY: [(&str, &str); 10] = [
     ("upgrade", "Upgrade the nodes to a release, one after the other"),
     ("reboot", "Drain nodes and reboot them, one after the other"),
     ("node", "List, admit, promote and remove nodes"),
-    ("etcd", "Take and restore backups, and operate etcd"),
+    ("backup", "Take, list and verify backups of the whole cluster"),
+    ("etcd", "Return etcd to a backup, and operate it"),
 ];
 
 /// The other commands, by name only. clap has no groups of commands.
 const GROUPS: [(&str, &str); 9] = [
-    ("Set up a cluster", "init  os  discover  bootstrap  cluster  verify"),
+    ("Set up a cluster", "init  os  discover  bootstrap  restore  cluster  verify"),
     ("Look at the cluster", "members  describe  kubernetes  services  events  audit  version"),
     ("Look at a machine", "cpu  memory  processes  disks  df  mounts  ls  read  dmesg  time"),
     ("Look at its network", "interfaces  routes  netstat  ping  probe"),

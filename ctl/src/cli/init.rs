@@ -251,6 +251,7 @@ impl NewCluster {
             bootstrap,
             release_keys: self.release_keys.trusted.clone(),
             owes_release_keys: true,
+            rebuild: None,
             unknown: std::collections::BTreeMap::new(),
         };
         let mut files = new_files(directory, &description, &self.identity, &self.token)?;

@@ -7,6 +7,7 @@ mod answers;
 mod apply_config;
 mod args;
 mod audit;
+mod backup;
 mod bootstrap;
 mod candidates;
 mod charts;
@@ -54,6 +55,7 @@ mod reference;
 mod release;
 mod release_keys;
 mod removed_keys;
+mod restore;
 mod roles;
 mod rollout;
 mod secret_sources;
@@ -79,6 +81,7 @@ pub(crate) use self::aliases::translate;
 use self::apply_config::ApplyConfig;
 use self::args::Global;
 use self::audit::Audit;
+use self::backup::Backup;
 use self::bootstrap::Bootstrap;
 use self::cluster::ClusterCommand;
 use self::completion::Completion;
@@ -110,6 +113,7 @@ use self::pki::{PkiCommand, RotateCa};
 use self::probe::ProbeCommand;
 use self::recover::Recover;
 use self::release::ReleaseCommand;
+use self::restore::Restore;
 use self::rollout::{PowerCommand, Restart, Rollback, RolloutCommand};
 use self::service::{ServiceCommand, Services};
 use self::status::Status;
@@ -185,6 +189,8 @@ enum Command {
     #[command(subcommand)]
     Node(NodeCommand),
     Recover(Recover),
+    Backup(Backup),
+    Restore(Restore),
     #[command(subcommand)]
     Token(TokenCommand),
     #[command(subcommand)]
@@ -300,6 +306,8 @@ impl Command {
             | Self::Explain(_)
             | Self::Node(_)
             | Self::Recover(_)
+            | Self::Backup(_)
+            | Self::Restore(_)
             | Self::Token(_)
             | Self::Operator(_)
             | Self::RotateCa(_)
@@ -421,6 +429,8 @@ async fn execute(
         Command::RotateCa(rotate) => rotate.run(&mut api()?, out).await,
         Command::Node(node) => node.run(&mut api()?, out).await,
         Command::Recover(recover) => recover.run(&mut api()?, out).await,
+        Command::Backup(backup) => backup.run(api, out).await,
+        Command::Restore(restore) => restore.run(&mut api()?, global.timeout, out).await,
         Command::Token(token) => token.run(&mut api()?, out).await,
         Command::Operator(operator) => operator.run(|| context(global), api, out).await,
         Command::Pki(pki) => pki.run(&mut api()?, out).await,

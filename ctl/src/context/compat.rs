@@ -17,6 +17,7 @@ fn a_context_is_read_as_it_was_written() {
         local: Some(PathBuf::from("/var/lib/demo")),
         release_keys: Vec::new(),
         owes_release_keys: false,
+        rebuild: None,
         bootstrap: None,
         unknown: BTreeMap::new(),
     };

@@ -158,9 +158,21 @@ pub(crate) struct ContextFile {
     /// bootstrap has it, until it meets a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bootstrap: Option<BootstrapPermit>,
+    /// The backup from which `init` has prepared this cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rebuild: Option<RebuildSource>,
     /// Fields of a later version, kept as they are.
     #[serde(flatten)]
     pub(crate) unknown: BTreeMap<String, serde_json::Value>,
+}
+
+/// The defaults of `musterctl restore`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RebuildSource {
+    /// An absolute path, or the URL of one object.
+    pub(crate) backup: String,
+    /// The absolute path of the file with the key.
+    pub(crate) identity: PathBuf,
 }
 
 /// Format of the description that this build writes, and the newest it reads.
@@ -168,7 +180,7 @@ pub(crate) const FORMAT: u32 = 1;
 
 /// The fields of a [`ContextFile`]. A new one must differ from these by more than two letters, or an
 /// older `musterctl` takes it for a typing error.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "format",
     "clusterName",
     "operator",
@@ -179,6 +191,7 @@ const FIELDS: [&str; 10] = [
     "releaseKeys",
     "owesReleaseKeys",
     "bootstrap",
+    "rebuild",
 ];
 
 impl ContextFile {
@@ -336,6 +349,7 @@ impl ClusterContext {
             local: None,
             bootstrap: None,
             owes_release_keys: false,
+            rebuild: None,
             ..self.description.clone()
         };
         let path = directory.join(FILE);

@@ -293,6 +293,7 @@ mod tests {
             local: None,
             release_keys: Vec::new(),
             owes_release_keys: false,
+            rebuild: None,
             unknown: std::collections::BTreeMap::new(),
         };
         let files =

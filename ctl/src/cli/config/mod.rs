@@ -51,6 +51,7 @@ use self::status::Status;
 pub(crate) use self::status::unapplied;
 pub(crate) use self::talos::layer::Layer;
 use self::upload::Upload;
+pub(crate) use self::upload::send_bytes as send_upload;
 use self::validate::Validate;
 use super::failure::CommandFailure;
 use crate::client::ApiClient;

@@ -79,10 +79,19 @@ async fn send(api: &mut ApiClient, upload: &UploadFile) -> Result<(), CommandFai
             return Err(UploadError::Level.into());
         }
     }
+    send_bytes(api, description, bytes).await
+}
+
+/// Gives a node an upload whose chunks have this description.
+pub(crate) async fn send_bytes(
+    api: &mut ApiClient,
+    description: &[u8],
+    bytes: &[u8],
+) -> Result<(), CommandFailure> {
     let mut number = 0;
     for _ in 0..MAX_ATTEMPTS * bytes.len().div_ceil(CHUNK) {
         let body = bytes.chunks(CHUNK).nth(number as usize).unwrap_or_default().to_vec();
-        let request = UploadManifestRequest { description: description.clone(), number, body };
+        let request = UploadManifestRequest { description: description.to_vec(), number, body };
         let reply = api.upload_manifest("upload the manifest", request).await?;
         let Some(next) = reply.missing.first() else { return Ok(()) };
         number = *next;

@@ -1,16 +1,15 @@
 //! `etcd`: the cluster's etcd.
 
 mod alarms;
-mod backup_source;
 mod client_config;
 mod defrag;
 mod error;
 mod forfeit;
 mod members;
 mod remove_member;
-mod restore;
+pub(super) mod restore;
 mod restore_view;
-mod restored_nodes;
+pub(super) mod restored_nodes;
 mod saved;
 mod snapshot;
 mod status;

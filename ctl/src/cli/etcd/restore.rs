@@ -30,7 +30,7 @@ const DEFAULT_WAIT: Duration = Duration::from_mins(30);
 /// Time that the members have after that to be ready in Kubernetes, without `--timeout`.
 const NODES_WAIT: Duration = Duration::from_mins(3);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Return the etcd of the running cluster to a backup; CAs, nodes and configuration stay
 ///
@@ -112,7 +112,7 @@ impl Restore {
         };
         let path = if file.as_os_str() == "-" { Path::new("/dev/stdin") } else { file };
         let copy =
-            Box::pin(super::backup_source::fetch((path, self.identity.as_deref()), api, out))
+            Box::pin(crate::cli::backup::source::fetch((path, self.identity.as_deref()), api, out))
                 .await?;
         let fetched = copy.as_ref().map_or(path, |copy| copy.path());
         let rule = ChecksumRule::from_option(self.allow_no_checksum);
@@ -127,7 +127,7 @@ impl Restore {
         } else {
             let mut api = api.clone();
             api.set_timeout(timeout.unwrap_or(CALL_TIMEOUT));
-            let plan = self.plan(&mut api, &backup).await?;
+            let plan = plan(&mut api, &backup, self.allow_foreign).await?;
             let view = RestorePlanView::new(&backup, plan.clone());
             if self.dry_run {
                 return Ok(out.show(&view)?);
@@ -141,7 +141,7 @@ impl Restore {
                 &format!("{unseen}Replace all data of etcd with the backup?"),
             )?;
             upload(&mut api, &mut backup, file, &plan.source).await?;
-            (self.begin(&mut api, &backup, &plan).await?, plan.silent)
+            (begin(&mut api, &backup, &plan, self.allow_foreign).await?, plan.silent)
         };
         let mut unready = None;
         if !self.no_wait {
@@ -158,40 +158,59 @@ impl Restore {
         out.show_before_verdict(&RestoreProgressView::from(reply))?;
         unready.map_or(Ok(()), |what| Err(RestoreCommandError::Unready(what).into()))
     }
+}
 
-    async fn plan(
-        &self,
-        api: &mut ApiClient,
-        backup: &EtcdBackup,
-    ) -> Result<wire::PlanEtcdRestoreReply, CallError> {
-        let what = "plan the restore of etcd";
-        if api.has_target_node() {
-            api.fix_target_node(what).await?;
-        }
-        let contents = backup.contents.clone();
-        let request = wire::PlanEtcdRestoreRequest {
-            etcd_version: contents.etcd_version,
-            peer_urls: contents.peer_urls,
-            encrypted_samples: contents.encrypted_samples,
-            allow_foreign: self.allow_foreign,
-        };
-        api.plan_etcd_restore(what, request).await
+/// Replaces the data of a cluster that waits for this backup, without a question. Continues an earlier attempt.
+pub(crate) async fn restore_for_rebuild(
+    api: &mut ApiClient,
+    (backup, name): (&mut EtcdBackup, &Path),
+    timeout: Option<Duration>,
+) -> Result<(), CommandFailure> {
+    let (mut reply, mut silent) = (status(api).await?, Vec::new());
+    if reply.phase() != Phase::Preparing || reply.sha256 != backup.digest {
+        let plan = plan(api, backup, true).await?;
+        upload(api, backup, name, &plan.source).await?;
+        reply = begin(api, backup, &plan, true).await?;
+        silent = plan.silent;
     }
+    let mut display = ProgressDisplay::new();
+    let followed = follow(api, reply, &silent, timeout.unwrap_or(DEFAULT_WAIT), &mut display).await;
+    display.finish();
+    Ok(followed.map(drop)?)
+}
 
-    async fn begin(
-        &self,
-        api: &mut ApiClient,
-        backup: &EtcdBackup,
-        plan: &wire::PlanEtcdRestoreReply,
-    ) -> Result<EtcdRestoreReply, CallError> {
-        let request = wire::RestoreEtcdRequest {
-            source: plan.source.clone(),
-            sha256: backup.digest.to_vec(),
-            allow_foreign: self.allow_foreign,
-            last_id: plan.last_id,
-        };
-        api.restore_etcd("restore etcd", request).await
+async fn plan(
+    api: &mut ApiClient,
+    backup: &EtcdBackup,
+    allow_foreign: bool,
+) -> Result<wire::PlanEtcdRestoreReply, CallError> {
+    let what = "plan the restore of etcd";
+    if api.has_target_node() {
+        api.fix_target_node(what).await?;
     }
+    let contents = backup.contents.clone();
+    let request = wire::PlanEtcdRestoreRequest {
+        etcd_version: contents.etcd_version,
+        peer_urls: contents.peer_urls,
+        encrypted_samples: contents.encrypted_samples,
+        allow_foreign,
+    };
+    api.plan_etcd_restore(what, request).await
+}
+
+async fn begin(
+    api: &mut ApiClient,
+    backup: &EtcdBackup,
+    plan: &wire::PlanEtcdRestoreReply,
+    allow_foreign: bool,
+) -> Result<EtcdRestoreReply, CallError> {
+    let request = wire::RestoreEtcdRequest {
+        source: plan.source.clone(),
+        sha256: backup.digest.to_vec(),
+        allow_foreign,
+        last_id: plan.last_id,
+    };
+    api.restore_etcd("restore etcd", request).await
 }
 
 async fn status(api: &mut ApiClient) -> Result<EtcdRestoreReply, CallError> {

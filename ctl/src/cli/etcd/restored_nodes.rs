@@ -13,7 +13,7 @@ use crate::output::ProgressDisplay;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until Kubernetes is ready on every member that answers. Returns what is not, if `limit` is over first.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     api: &ApiClient,
     limit: Duration,
     display: &mut ProgressDisplay,

@@ -5,6 +5,8 @@ mod board;
 mod merge;
 mod wait;
 
+pub(crate) use self::wait::wait_until_restorable;
+
 use std::env;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -66,13 +66,15 @@ pub(super) struct Patience {
     pub(super) deadline: Instant,
     /// It goes on although no node has answered yet.
     awaits_machines: bool,
+    /// It ends once a backup can be restored, and does not wait for Kubernetes.
+    is_for_restore: bool,
 }
 
 impl Patience {
     pub(super) fn new(api: &ApiClient, timeout: Option<Duration>) -> Self {
         let (limit, awaits_machines) =
             limits(timeout, is_for_muster_os(api.context()), io::stderr().is_terminal());
-        Self { deadline: Instant::now() + limit, awaits_machines }
+        Self { deadline: Instant::now() + limit, awaits_machines, is_for_restore: false }
     }
 }
 
@@ -101,6 +103,14 @@ impl Board {
     }
 }
 
+/// Waits until the machines have founded the cluster, and its etcd serves.
+pub(crate) async fn wait_until_restorable(
+    api: &mut ApiClient,
+    timeout: Option<Duration>,
+) -> Result<(), CommandFailure> {
+    until_ready(api, Patience { is_for_restore: true, ..Patience::new(api, timeout) }).await
+}
+
 /// Waits until the node that answers is ready. One that stays unready is no error if its API server runs: kubectl may
 /// be needed to repair it.
 pub(super) async fn until_ready(
@@ -122,6 +132,7 @@ pub(super) async fn until_ready(
     board.0.into_inner().1.finish();
     api.set_timeout(call_timeout);
     match outcome {
+        Ok(_) if patience.is_for_restore => Ok(()),
         // They may bring the pod network.
         Ok(_) if has_first_settings(api) => {
             Box::pin(give_first_settings(api)).await?;
@@ -149,7 +160,20 @@ pub(super) async fn until_ready(
 }
 
 fn runs_api(node: &NodeStatusReply) -> bool {
-    node.units.iter().any(|unit| unit.name == API_SERVER && unit.waiting_for.is_empty())
+    runs(node, API_SERVER)
+}
+
+fn runs(node: &NodeStatusReply, name: &str) -> bool {
+    node.units.iter().any(|unit| unit.name == name && unit.waiting_for.is_empty())
+}
+
+/// The first feature level ends once every founder has reported.
+async fn is_restorable(api: &mut ApiClient, node: &NodeStatusReply) -> bool {
+    if !runs(node, "etcd") {
+        return false;
+    }
+    let version = api.fetch_version("ask whether all founders have started").await;
+    version.is_ok_and(|version| version.feature_levels.is_some_and(|levels| levels.current > 1))
 }
 
 fn state_of(node: &NodeStatusReply) -> (String, String) {
@@ -164,7 +188,7 @@ fn state_of(node: &NodeStatusReply) -> (String, String) {
 /// Returns the last answer.
 async fn ask_until_ready(
     api: &mut ApiClient,
-    Patience { mut deadline, mut awaits_machines }: Patience,
+    Patience { mut deadline, mut awaits_machines, is_for_restore }: Patience,
     board: &Board,
 ) -> Result<NodeStatusReply, CallError> {
     let mut next_round = Instant::now();
@@ -173,6 +197,7 @@ async fn ask_until_ready(
         let outcome = api.node_status("ask whether Kubernetes is ready", request).await;
         let (whole, nodes) = match &outcome {
             Ok(node) if node.ready || has_first_settings(api) => return outcome,
+            Ok(node) if is_for_restore && is_restorable(api, node).await => return outcome,
             Err(error) if !error.is_transient() => return outcome,
             Err(error) if error.has_reached_no_member() && !awaits_machines => return outcome,
             _ if Instant::now() >= deadline => return outcome,

@@ -56,7 +56,7 @@ impl CommandError for SourceError {
 }
 
 /// Returns a plain copy of the backup; `None` if `path` is one.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     (path, identity): (&Path, Option<&Path>),
     api: &mut ApiClient,
     out: &mut Printer<'_>,
@@ -93,6 +93,18 @@ pub(super) async fn fetch(
         })
         .map_err(|error| SourceError::Decrypt(path.to_owned(), error))?;
     Ok(Some(plain))
+}
+
+/// Returns the location and the sealed bytes of a backup of a whole cluster.
+pub(super) async fn fetch_backup(
+    object: Option<&Path>,
+    _api: Option<&mut ApiClient>,
+    _out: &mut Printer<'_>,
+) -> Result<(String, File), CommandFailure> {
+    let path = object.ok_or(SourceError::NoCredentials)?;
+    let unreadable = |error| files::FileError::Read(path.to_owned(), error);
+    let location = std::path::absolute(path).map_err(unreadable)?.display().to_string();
+    Ok((location, File::open(path).map_err(unreadable)?))
 }
 
 /// Returns the key of the newest snapshot. That of a rebuilt, empty cluster must not be taken by mistake.
