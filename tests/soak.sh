@@ -91,6 +91,8 @@ part_histories() {
     env MUSTER_CASES="$cases" timeout 1h "${tests[@]}" --lib properties::
 }
 
+part_s3() { check 'upload of snapshots to S3' tests/upload-snapshot.sh; }
+
 part_systemd() { check 'systemd, apt and a reboot' tests/systemd.sh; }
 
 part_defects() { check 'injected defects' tests/defects.sh "${defects[@]}"; }

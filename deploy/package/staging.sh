@@ -10,7 +10,7 @@ stage() {
   stage_programs
   stage_components
   stage_manuals
-  cp -r deploy/{drivers,greenboot,monitoring} "$root/usr/share/muster"
+  cp -r deploy/{drivers,greenboot,monitoring,upload-snapshot} "$root/usr/share/muster"
   stage_licences "$root" "$target" musterd musterctl muster-boot
   chmod -R u=rwX,go=rX "$root"
   find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::ctl::output_of;
+use muster_tests::machines::in_workspace;
 use muster_tests::{ClusterPlan, LabCluster, eventually, scenario};
 use muster_units::units::etcd::client::snapshot;
 
@@ -40,9 +41,11 @@ fn shell(cluster: &LabCluster, line: &str) -> Result<String> {
 fn snapshots_are_saved_uploaded_and_pruned_and_one_restores_a_lost_cluster() {
     scenario("scheduled-snapshots", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3))?;
-        let hook = r#"age -R recipients -o "store/$2-${1##*/}.age" "$1""#;
-        cluster.write_hook("upload-snapshot", hook)?;
-        shell(&cluster, "age-keygen -o key; age-keygen -y key >recipients")?;
+        cluster.write_hook("upload-snapshot", "")?;
+        let hook = in_workspace("deploy/upload-snapshot");
+        shell(&cluster, &format!("cp '{}' .", hook.display()))?;
+        shell(&cluster, "age-keygen -o key; age-keygen -y key >upload-snapshot.recipients")?;
+        shell(&cluster, "echo \"url = file://$PWD/store/\" >upload-snapshot.curl")?;
         cluster.start_all()?;
         cluster.until_healthy()?;
         cluster.etcd_put("kept", "hunter2")?;
