@@ -37,6 +37,7 @@ pub mod recovery;
 pub mod releases;
 pub mod report;
 pub mod resource_usage;
+pub mod s3;
 pub mod secrets;
 pub mod service_load;
 pub mod state_disks;

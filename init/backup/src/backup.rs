@@ -50,6 +50,11 @@ impl EtcdBackup {
         Self::verify(unpack::open(path, scratch)?, rule)
     }
 
+    /// Like [`Self::open`], for a file or a pipe that is open.
+    pub fn open_file(file: File, scratch: &Path, rule: ChecksumRule) -> Result<Self, BackupError> {
+        Self::verify(unpack::open_file(file, scratch)?, rule)
+    }
+
     /// Opens what [`Self::database`] has given. It has no checksum, so the caller compares the `digest`.
     pub fn open_database(path: &Path) -> Result<Self, BackupError> {
         Self::verify(File::open(path)?, ChecksumRule::Optional)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use muster_config::{BucketAccess, BucketPath};
+use muster_types::UnixMillis;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
@@ -31,7 +32,14 @@ pub enum BucketError {
     #[error("{}", root_cause(.0))]
     Store(#[from] object_store::Error),
     #[error("{}", root_cause(.0))]
-    Io(#[from] std::io::Error),
+    File(#[from] std::io::Error),
+}
+
+impl BucketError {
+    /// Returns true if the credentials lack a right.
+    pub fn is_denied(&self) -> bool {
+        self.to_string().contains("AccessDenied")
+    }
 }
 
 /// The outer errors repeat it with the URL and the number of attempts.
@@ -51,9 +59,24 @@ pub struct StoredSnapshot {
     /// Seconds since 1970, by the server's clock.
     pub stored_at: i64,
     pub key: String,
+    pub bytes: u64,
 }
 
 impl StoredSnapshot {
+    /// Returns true for a backup of a whole cluster.
+    pub fn is_backup(&self) -> bool {
+        self.key.ends_with(BACKUP_SUFFIX)
+    }
+
+    /// Returns the time at which it was taken, and by which node, if its name has them.
+    pub fn time_and_node(&self) -> Option<(UnixMillis, &str)> {
+        let name = self.key.rsplit('/').next()?;
+        let name = name.strip_suffix(BACKUP_SUFFIX).or_else(|| name.strip_suffix(SEALED_SUFFIX))?;
+        let (time, node) = name.split_once('-')?;
+        let time: jiff::Timestamp = time.parse().ok()?;
+        Some((UnixMillis::from_millis(time.as_millisecond()), node))
+    }
+
     /// Returns the directory of its cluster.
     pub fn directory(&self) -> &str {
         self.key.rsplit_once('/').map_or("", |(directory, _)| directory)
@@ -110,14 +133,33 @@ impl Bucket {
         Ok(writer.shutdown().await?)
     }
 
-    /// Writes an object into a file.
-    pub async fn get(&self, key: &str, file: File) -> Result<(), BucketError> {
-        let (mut stream, mut file) =
-            (self.0.get(&parse(key)?).await?.into_stream(), tokio::fs::File::from_std(file));
+    /// Writes an object into a file. `progress` gets the bytes so far, and their total.
+    pub async fn get(
+        &self,
+        key: &str,
+        file: File,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<(), BucketError> {
+        let object = self.0.get(&parse(key)?).await?;
+        let (size, mut done) = (object.meta.size, 0);
+        let (mut stream, mut file) = (object.into_stream(), tokio::fs::File::from_std(file));
         while let Some(bytes) = stream.try_next().await? {
             file.write_all(&bytes).await?;
+            done += bytes.len() as u64;
+            progress(done, size);
         }
         Ok(file.flush().await?)
+    }
+
+    /// Returns enough of an object to tell which keys of age open it.
+    pub async fn header(&self, key: &str) -> Result<Vec<u8>, BucketError> {
+        let (mut stream, mut bytes) = (self.0.get(&parse(key)?).await?.into_stream(), Vec::new());
+        while bytes.len() < 64 << 10
+            && let Some(more) = stream.try_next().await?
+        {
+            bytes.extend(more);
+        }
+        Ok(bytes)
     }
 
     /// Returns the snapshots below a directory, oldest first.
@@ -127,6 +169,7 @@ impl Bucket {
             let one = StoredSnapshot {
                 stored_at: object.last_modified.timestamp(),
                 key: object.location.into(),
+                bytes: object.size,
             };
             let is_known = [SEALED_SUFFIX, BACKUP_SUFFIX].iter().any(|end| one.key.ends_with(end));
             found.extend(is_known.then_some(one));
@@ -154,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_age_of_a_snapshot_counts_from_the_newest() {
-        let at = |day: i64| StoredSnapshot { stored_at: day * 86_400, key: String::new() };
+        let at = |day: i64| StoredSnapshot { stored_at: day * 86_400, key: String::new(), bytes: 0 };
         let all = [at(1), at(9), at(10), at(40)];
         assert_eq!(expired(&all, 30), &all[..2]);
         assert_eq!(expired(&all[..1], 1), []);

@@ -22,5 +22,5 @@ pub use database::{
     read_revision,
 };
 pub use error::BackupError;
-pub use sealed::seal;
+pub use sealed::{open_sealed, seal};
 pub use secrets::{MissingSecretsKey, check_secrets};

@@ -33,13 +33,24 @@ const UNSUPPORTED: [(&[u8], &str, &str); 7] = [
 /// Opens the bbolt file at `path`, or unpacks it into `scratch`.
 pub(crate) fn open(path: &Path, scratch: &Path) -> Result<File, BackupError> {
     let mut file = File::open(path)?;
-    let kind = file.metadata()?.file_type();
-    if kind.is_dir() {
+    if file.metadata()?.is_dir() {
         let found = IN_DIRECTORY.iter().map(|place| path.join(place)).find(|db| db.is_file());
         file = File::open(found.ok_or(BackupError::NoDatabase)?)?;
-    } else if !kind.is_file() {
-        file = Unpacker { format: "piped", scratch }.copy(file)?;
     }
+    open_file(file, scratch)
+}
+
+/// Returns a regular file as it is, and a copy of a pipe.
+pub(crate) fn seekable(file: File, scratch: &Path) -> Result<File, BackupError> {
+    if file.metadata()?.is_file() {
+        return Ok(file);
+    }
+    Unpacker { format: "piped", scratch }.copy(file)
+}
+
+/// Like [`open`], for a file or a pipe that is open.
+pub(crate) fn open_file(file: File, scratch: &Path) -> Result<File, BackupError> {
+    let mut file = seekable(file, scratch)?;
     for _ in 0..=MAX_DEPTH {
         file.rewind()?;
         let start = first_bytes(&mut file)?;

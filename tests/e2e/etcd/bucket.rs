@@ -4,52 +4,20 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::ctl::{CommandOutput, output_of};
+use muster_tests::ctl::CommandOutput;
 use muster_tests::ctl_checks::time_after;
-use muster_tests::lab::LabProcess;
-use muster_tests::machines::in_workspace;
+use muster_tests::s3::{self, SECRET};
 use muster_tests::{ClusterPlan, DaemonVersion, LabCluster, eventually, scenario};
 use serde_json::{Value, json};
 
-const SECRET: &str = "the-secret-of-the-bucket";
-
-/// Runs a line of the shell on the operator's machine. `s3` is curl with the credentials, and `age` has post-quantum keys.
 fn shell(cluster: &LabCluster, line: &str) -> Result<String> {
-    let s3 =
-        format!("s3() {{ curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 -u nodes:{SECRET} \"$@\"; }}");
-    let script =
-        format!("PATH='{}':$PATH\n{s3}\n{line}", in_workspace("target/age/usr/bin").display());
-    let mut command = cluster.operator.client("sh");
-    output_of(command.args(["-ec", &script]).current_dir(cluster.operator.dir()))?.success()
+    s3::shell(&cluster.operator, line)
 }
 
 /// Writes a private key to a file, and returns the public one. Only from age 1.4 on are keys post-quantum by default.
 fn new_key(cluster: &LabCluster, file: &str, is_post_quantum: bool) -> Result<String> {
     let line = format!("age-keygen -pq={is_post_quantum} -o {file}; age-keygen -y {file}");
     Ok(shell(cluster, &line)?.trim().to_owned())
-}
-
-fn start_s3(cluster: &LabCluster) -> Result<LabProcess> {
-    let (host, directory) = (&cluster.operator, cluster.operator.dir().join("s3"));
-    fs::create_dir(&directory)?;
-    let credentials = json!([{"accessKey": "nodes", "secretKey": SECRET}]);
-    let of_writer = json!([{"accessKey": "writer", "secretKey": SECRET}]);
-    let identities = json!({"identities": [
-        {"name": "nodes", "credentials": credentials, "actions": ["Admin"]},
-        {"name": "writer", "credentials": of_writer, "actions": ["Write"]},
-    ]});
-    fs::write(directory.join("s3.json"), identities.to_string())?;
-    let options = "server -dir . -ip 127.0.0.1 -ip.bind 0.0.0.0 -s3 -s3.config s3.json -master.volumeSizeLimitMB 16 \
-        -volume.max 20 -volume.minFreeSpace 0 -master.telemetry=false";
-    // Its sockets have fixed names in /tmp, so each server gets its own. The program may be below the real one.
-    let with_own_tmp =
-        r#"exec 3<"$0"; mount --bind . /tmp; cd /tmp; TMPDIR=/tmp exec /proc/self/fd/3 "$@""#;
-    let mut command = host.command("unshare");
-    command.args(["--mount", "sh", "-ec", with_own_tmp]).arg(in_workspace("target/s3/weed"));
-    command.args(options.split_whitespace()).current_dir(directory);
-    let server = host.spawn(command, "weed")?;
-    eventually("the bucket", || shell(cluster, "s3 -X PUT http://127.0.0.1:8333/backups"))?;
-    Ok(server)
 }
 
 fn patch(cluster: &LabCluster, snapshots: &Value) -> Result<()> {
@@ -100,7 +68,7 @@ fn snapshots_reach_a_bucket_encrypted_and_one_command_restores_the_newest() {
     scenario("s3", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.start_all()?;
-        let _server = start_s3(&cluster)?;
+        let _server = s3::start(&cluster.operator)?;
         cluster.until_healthy()?;
         let recipient = new_key(&cluster, "key", true)?;
         let classic = new_key(&cluster, "other", false)?;
@@ -167,7 +135,7 @@ fn a_snapshot_counts_as_uploaded_although_old_ones_cannot_be_deleted() {
     scenario("s3-retention", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.start_all()?;
-        let _server = start_s3(&cluster)?;
+        let _server = s3::start(&cluster.operator)?;
         cluster.until_healthy()?;
         let key = cluster.operator.dir().join("key");
         let recipient = cluster.run(&format!("os recovery-key {}", key.display()))?.success()?;
@@ -188,7 +156,7 @@ fn an_upload_of_the_last_release_restores_and_post_quantum_keys_wait_for_the_end
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
         cluster.node_mut("cp-1").version = DaemonVersion::Previous;
         cluster.start_all()?;
-        let _server = start_s3(&cluster)?;
+        let _server = s3::start(&cluster.operator)?;
         cluster.until_complete()?;
         let old = new_key(&cluster, "old", false)?;
         let new = new_key(&cluster, "new", true)?;

@@ -1,6 +1,9 @@
 //! `backup`: backups of the whole cluster.
 
+mod credentials;
+mod download;
 mod key;
+mod list;
 pub(super) mod open;
 pub(super) mod source;
 mod take;
@@ -39,6 +42,7 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
+    List(list::List),
     Verify(verify::Verify),
     Key(key::Key),
 }
@@ -51,6 +55,7 @@ impl Backup {
     ) -> Result<(), CommandFailure> {
         match self.command {
             None => take::run(self.file, &mut api()?, out).await,
+            Some(BackupCommand::List(list)) => list.run(api().ok().as_mut(), out).await,
             Some(BackupCommand::Verify(verify)) => verify.run(api().ok().as_mut(), out).await,
             Some(BackupCommand::Key(key)) => key.run(&mut api()?, out).await,
         }

@@ -25,9 +25,9 @@ pub(crate) struct OpenedBackup {
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {location}: {}\nnothing was changed\ntry: {}", chain(cause), advice(cause))]
-struct UnusableBackup {
-    location: String,
-    cause: OpenBackupError,
+pub(super) struct UnusableBackup {
+    pub(super) location: String,
+    pub(super) cause: OpenBackupError,
 }
 
 impl CommandError for UnusableBackup {
@@ -41,7 +41,7 @@ fn advice(error: &OpenBackupError) -> &'static str {
         OpenBackupError::NoKey => "the file backup.key that `musterctl init` has written",
         OpenBackupError::OtherKeys => "the key that the cluster had at the time of the backup",
         OpenBackupError::NotSealed | OpenBackupError::OnlySnapshot => {
-            "`musterctl etcd restore` takes snapshots; see docs/guide/backups.md"
+            "`musterctl etcd restore` takes snapshots; see docs/guide/etcd-snapshots.md"
         }
         OpenBackupError::Newer(_) => "a musterctl of that version or a later one",
         OpenBackupError::Etcd(muster_backup::BackupError::Temporary { .. }) => {
@@ -60,7 +60,8 @@ pub(crate) async fn open(
     out: &mut Printer<'_>,
 ) -> Result<OpenedBackup, CommandFailure> {
     let keys = files::read(identity, MAX_KEY_FILE)?;
-    let (location, file) = Box::pin(source::fetch_backup(object, api, out)).await?;
+    let (location, file) = Box::pin(source::fetch_backup((object, &keys), api)).await?;
+    out.note(&format!("Checking {location}"));
     match ClusterBackup::open(BufReader::new(file), &keys, &std::env::temp_dir()) {
         Ok(backup) => Ok(OpenedBackup { location, backup }),
         Err(cause) => Err(UnusableBackup { location, cause }.into()),

@@ -92,11 +92,12 @@ pub(super) fn name_and_role(member: &Member) -> Option<(NodeName, Role)> {
     Some((member.name.parse().ok()?, NodeRole::role_of(member.role)?))
 }
 
-/// Returns `cluster.etcd.snapshots.s3`, with its secret.
+/// Returns `cluster.etcd.snapshots.s3`.
 pub(crate) async fn snapshot_store(
     api: &mut ApiClient,
+    show_secrets: bool,
 ) -> Result<Option<SnapshotStore>, CallError> {
-    let current = fetch(api, "read the credentials for S3", 0, Secrets::Shown).await?;
+    let current = fetch(api, "read the bucket's settings", 0, Secrets::of_option(show_secrets)).await?;
     let files = current.files.into_iter().map(|file| (file.name, file.text)).collect();
     Ok(ClusterConfig::parse(&files).ok().and_then(|config| config.snapshot_store()))
 }
