@@ -18,7 +18,7 @@ use super::init::NODE_FILE;
 use super::parse;
 use crate::client::permit::{self, PermitObstacle};
 use crate::client::{ApiClient, CALL_TIMEOUT, CallError, FirstContact};
-use crate::context::{ClusterContext, TrustAnchor};
+use crate::context::{BACKUP_KEY, ClusterContext, TrustAnchor};
 use crate::output::{Printer, ProgressDisplay, Render};
 use crate::{clock, files};
 
@@ -102,7 +102,21 @@ impl Bootstrap {
             until_founded(api, &token, None, deadline).await?
         };
         api.context_mut().pin(&anchor)?;
+        if self.again
+            && let Some(key) = self.first_backup_key(api.context())
+        {
+            api.context_mut().update(|description| description.owed_backup_key = Some(key))?;
+        }
         Ok(out.show(&Founded::of(api.context(), &anchor))?)
+    }
+
+    /// Returns the public part of the key of `init`. If its file is gone, `health` names the command that sets one.
+    fn first_backup_key(&self, context: &ClusterContext) -> Option<String> {
+        let beside = self.config.as_ref().map(|config| config.with_file_name(BACKUP_KEY));
+        let own = context.directory.join(BACKUP_KEY);
+        let places = [beside, Some(own), context.description.backup_key_file.clone()];
+        let read = |path: PathBuf| muster_age::public_key_of(&files::read(&path, MAX_BYTES).ok()?);
+        places.into_iter().flatten().find_map(read)
     }
 
     fn token(&self, context: &ClusterContext) -> Result<Token, CommandFailure> {
@@ -204,18 +218,22 @@ async fn until_founded(
 struct Founded {
     cluster_name: String,
     cluster_id: String,
+    #[serde(skip)]
+    is_from_backup: bool,
 }
 
 impl Founded {
     fn of(context: &ClusterContext, anchor: &TrustAnchor) -> Self {
         let cluster_name = context.description.cluster_name.clone();
-        Self { cluster_name, cluster_id: anchor.cluster_id.to_string() }
+        let is_from_backup = context.description.rebuild.is_some();
+        Self { cluster_name, cluster_id: anchor.cluster_id.to_string(), is_from_backup }
     }
 }
 
 impl Render for Founded {
     fn prose(&self) -> String {
-        let Self { cluster_name, cluster_id } = self;
-        format!("The cluster {cluster_name} ({cluster_id}) exists. Next: musterctl health --wait")
+        let Self { cluster_name, cluster_id, is_from_backup } = self;
+        let next = if *is_from_backup { "musterctl restore" } else { "musterctl health --wait" };
+        format!("The cluster {cluster_name} ({cluster_id}) exists. Next: {next}")
     }
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_config::{AddressRange, ConfigError, METALLB, PRESETS, Preset, merge_patch};
+use muster_config::{AddressRange, METALLB, PRESETS, Preset, merge_patch};
 use muster_types::ConfigFiles;
 use serde_json::{Value, json};
-use zeroize::Zeroizing;
 
 use super::config_files::{self, ConfigInputError, NODE_PATCH, UPLOADS};
 use super::failure::{CommandError, ExitCode};
@@ -138,14 +137,9 @@ impl FirstSettings {
         self.files.is_empty()
     }
 
-    /// Merges the fields into a new `node.yaml`. The result is not checked.
-    pub(crate) fn patch(
-        &self,
-        document: Zeroizing<String>,
-    ) -> Result<Zeroizing<String>, ConfigError> {
-        let Some(patch) = &self.node_patch else { return Ok(document) };
-        let patched = merge_patch(&[(String::new(), document.to_string())].into(), patch)?;
-        Ok(patched.into_values().collect::<String>().into())
+    /// Returns the fields to merge into a new `node.yaml`.
+    pub(crate) fn node_patch(&self) -> Option<&str> {
+        self.node_patch.as_deref()
     }
 
     /// Writes a new directory that `config apply` takes, unless there are no settings.

@@ -1,19 +1,25 @@
 //! `init`: writes the files of a new cluster.
 
+mod lost_cluster;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::{ConfigDocument, ConfigError, ConfigTemplate, OperatorConfig, SecretText};
+use muster_config::{
+    ConfigDocument, ConfigError, ConfigTemplate, OperatorConfig, SecretText, merge_patch,
+};
 use muster_pki::encryption_key::EncryptionKey;
 use muster_pki::operator::OperatorIdentity;
 use muster_pki::token::Token;
 use muster_transport::hello::permit::BootstrapPermit;
 use muster_types::{NodeName, OperatorRole, UnixMillis};
 use serde::Serialize;
+use serde_json::json;
 use zeroize::Zeroizing;
 
+pub(crate) use self::lost_cluster::{FromBackupOptions, LostCluster, RebuildView, free_name};
 use super::context::report_context_switch;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::first_settings::{FirstSettings, FirstSettingsError, FirstSettingsOptions};
@@ -22,7 +28,8 @@ use super::parse;
 use super::release_keys::{NewReleaseKeys, ReleaseKeyChoice, ReleaseKeysError};
 use crate::clock;
 use crate::context::{
-    ContextError, ContextFile, ContextStore, FIRST_SETTINGS, RECOVERY_KEY, RELEASE_KEY, new_files,
+    BACKUP_KEY, ContextError, ContextFile, ContextStore, FIRST_SETTINGS, RECOVERY_KEY, RELEASE_KEY,
+    RebuildSource, new_files,
 };
 use crate::files::{self, FileError};
 use crate::output::{Printer, Render, print_notice};
@@ -35,6 +42,13 @@ const SETTINGS: &str = "settings";
 /// Default time in which machines found a cluster by themselves.
 const BOOTSTRAP_WINDOW: Duration = Duration::from_hours(24);
 
+/// Number of founders, unless an option or a backup gives it.
+pub(crate) const DEFAULT_FOUNDERS: u8 = 3;
+
+/// What to do with a new key for backups.
+pub(crate) const KEEP_BACKUP_KEY: &str =
+    "Keep a copy of backup.key away from the cluster: with it, one backup rebuilds everything.";
+
 /// Names and texts of files.
 pub(crate) type GeneratedFiles = Vec<(&'static str, Zeroizing<String>)>;
 
@@ -45,20 +59,22 @@ pub(crate) type GeneratedFiles = Vec<(&'static str, Zeroizing<String>)>;
     musterctl init lab --control-planes 1       nodes find each other by multicast DNS\n  \
     musterctl init home --kubernetes --addons metrics-server,local-path,metallb=10.0.0.240-10.0.0.250\n  \
     musterctl init again --kubernetes --from cluster/    with these settings, charts and manifests\n  \
-    musterctl init big --founder cp-1 --founder cp-2 --founder cp-3")]
+    musterctl init big --founder cp-1 --founder cp-2 --founder cp-3\n  \
+    musterctl init --from-backup s3://backups/prod --identity backup.key    after the loss of all machines")]
 pub(crate) struct Init {
-    /// Cluster name: lower-case letters, digits and '-'
-    #[arg(value_name = "NAME", value_parser = parse::cluster_name)]
-    name: NodeName,
-    /// Number of control-plane nodes that found the cluster: 1, 3, 5 or 7
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse::founders,
-        allow_negative_numbers = true)]
-    control_planes: u8,
+    /// Cluster name: lower-case letters, digits and '-' [default with --from-backup: that of the backup]
+    #[arg(value_name = "NAME", value_parser = parse::cluster_name, required_unless_present = "from_backup")]
+    name: Option<NodeName>,
+    /// Number of control-plane nodes that found the cluster: 1, 3, 5 or 7 [default: 3, or as in the backup]
+    #[arg(long, value_name = "N", value_parser = parse::founders, allow_negative_numbers = true)]
+    control_planes: Option<u8>,
     /// Let Muster OS encrypt its disks, and write recovery.key; needs a TPM and a signed image
     #[arg(long)]
     encrypt: bool,
     #[command(flatten)]
     settings: FirstSettingsOptions,
+    #[command(flatten)]
+    backup: FromBackupOptions,
     #[command(flatten)]
     options: InitOptions,
 }
@@ -151,10 +167,18 @@ pub(crate) struct NewCluster {
     /// Further items of `patches`, with which the template ends.
     pub(crate) patches: String,
     pub(crate) settings: FirstSettings,
+    /// Merge patches for the template, in their order.
+    changes: Vec<String>,
     identity: OperatorIdentity,
     token: Token,
-    operator: String,
     release_keys: NewReleaseKeys,
+    /// The file of the key for backups.
+    backup_key: Option<Zeroizing<String>>,
+    /// The file of the recovery key that `changes` name.
+    recovery_key: Option<Zeroizing<String>>,
+    rebuild: Option<RebuildSource>,
+    /// Addresses at which the context looks for nodes, after its endpoints.
+    guesses: Vec<String>,
 }
 
 impl NewCluster {
@@ -185,24 +209,65 @@ impl NewCluster {
             mdns: true,
             static_peers: Vec::new(),
             kubernetes: None,
+            encryption_key: None,
+            rebuild_of: None,
             etcd_binary: None,
         };
-        let (operator, patches) = (operator.to_owned(), String::new());
         Self {
             template,
-            patches,
+            patches: String::new(),
             settings: FirstSettings::default(),
+            changes: Vec::new(),
             identity,
             token,
-            operator,
             release_keys,
+            backup_key: Some(muster_age::generate_key().0.into()),
+            recovery_key: None,
+            rebuild: None,
+            guesses: Vec::new(),
         }
+    }
+
+    /// Runs Kubernetes from this directory, with a new key for its Secrets.
+    pub(crate) fn set_kubernetes(&mut self, binaries: Option<PathBuf>) {
+        let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
+        self.template.encryption_key = binaries.is_some().then(key);
+        self.template.kubernetes = binaries;
+    }
+
+    /// Also trusts the keys that have signed the releases of a lost cluster. Returns a note if not all fit.
+    pub(crate) fn trust_releases_of(&mut self, lost: &LostCluster) -> Option<String> {
+        let left_out = self.release_keys.inherit(&lost.description.release_keys);
+        (!left_out.is_empty()).then(|| {
+            let keys = muster_types::text::sanitize(&left_out.join(", "));
+            format!("These release keys are no longer trusted, unless cluster.releases.keys names them: {keys}")
+        })
+    }
+
+    /// Returns the files of the private keys that stay in `directory`, beside `node.yaml`.
+    pub(crate) fn key_files(&self, directory: &Path) -> Vec<(PathBuf, Zeroizing<String>)> {
+        let keys = [(BACKUP_KEY, &self.backup_key), (RECOVERY_KEY, &self.recovery_key)];
+        keys.into_iter()
+            .filter_map(|(name, key)| Some((directory.join(name), key.clone()?)))
+            .collect()
+    }
+
+    /// Returns the addresses and names by which the nodes find each other, as far as `node.yaml` has them for all.
+    fn peers(&self) -> Result<Vec<String>, ConfigError> {
+        let document = ConfigDocument::parse_without_token(&self.document()?)?;
+        let config = document.effective(&"any".parse().expect("a node name"))?;
+        let domain =
+            config.discovery.dns.map(|dns| format!("{}:{}", dns.domain, config.network.port));
+        Ok(config.discovery.static_peers.into_iter().chain(domain).collect())
     }
 
     /// Renders `node.yaml` and checks it with the parser that nodes use.
     pub(crate) fn document(&self) -> Result<Zeroizing<String>, ConfigError> {
-        let text = Zeroizing::new([self.template.render().as_str(), &self.patches].concat());
-        let text = self.settings.patch(text)?;
+        let mut text = Zeroizing::new([self.template.render().as_str(), &self.patches].concat());
+        for patch in self.changes.iter().map(String::as_str).chain(self.settings.node_patch()) {
+            let patched = merge_patch(&[(String::new(), text.to_string())].into(), patch)?;
+            text = patched.into_values().collect::<String>().into();
+        }
         let check = |text: &str| text.parse::<Token>().map(drop).map_err(|e| e.to_string());
         ConfigDocument::parse(&text, &check).map(|_| text)
     }
@@ -232,26 +297,31 @@ impl NewCluster {
         Ok(copies.iter().try_for_each(|copy| self.settings.write(copy))?)
     }
 
-    /// Returns the files of a context in `directory`. At most one of a cluster has `bootstrap`.
+    /// Returns the files of a context in `directory`. `home` has `node.yaml`. At most one context of a cluster has
+    /// `bootstrap`.
     pub(crate) fn context(
         &self,
-        directory: &Path,
+        (directory, home): (&Path, &Path),
         endpoints: &[String],
         local: Option<PathBuf>,
         bootstrap: Option<BootstrapPermit>,
     ) -> Result<Vec<(PathBuf, Zeroizing<String>)>, ContextError> {
+        let backup_key = self.backup_key.as_ref();
         let description = ContextFile {
             format: crate::context::FORMAT,
             cluster_name: self.template.cluster_name.clone(),
-            operator: self.operator.clone(),
+            operator: self.template.operators[0].name.clone(),
             endpoints: endpoints.to_vec(),
-            learned: Vec::new(),
+            learned: self.guesses.clone(),
             cluster_id: None,
             local,
             bootstrap,
             release_keys: self.release_keys.trusted.clone(),
             owes_release_keys: true,
-            rebuild: None,
+            owed_backup_key: backup_key.and_then(|key| muster_age::public_key_of(key)),
+            backup_key_file: backup_key
+                .and_then(|_| std::path::absolute(home.join(BACKUP_KEY)).ok()),
+            rebuild: self.rebuild.clone(),
             unknown: std::collections::BTreeMap::new(),
         };
         let mut files = new_files(directory, &description, &self.identity, &self.token)?;
@@ -263,13 +333,16 @@ impl NewCluster {
 }
 
 impl Init {
-    pub(crate) fn run(
+    pub(crate) async fn run(
         self,
         store: &ContextStore,
         endpoints: &[String],
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
-        let view = self.write(store, endpoints)?;
+        let view = match self.backup.open(out).await? {
+            Some(lost) => self.write_rebuild(&lost, store, endpoints)?,
+            None => self.write(store, endpoints)?,
+        };
         out.show(&view)?;
         view.report_switch();
         Ok(())
@@ -282,76 +355,136 @@ impl Init {
             Ok([(NODE_FILE, node_file)].into_iter().chain(key).collect())
         };
         let settings = self.settings.read(self.options.kubernetes.is_some())?;
-        self.options.write((&self.name, self.control_planes, settings), store, endpoints, documents)
+        let name = self.name.as_ref().expect("clap requires it without a backup");
+        let founders = self.control_planes.unwrap_or(DEFAULT_FOUNDERS);
+        self.options.write((name, founders, settings), store, endpoints, documents)
+    }
+
+    fn write_rebuild(
+        self,
+        lost: &LostCluster,
+        store: &ContextStore,
+        endpoints: &[String],
+    ) -> Result<InitView, InitError> {
+        let options = &self.options;
+        let name = self.name.as_ref().unwrap_or(&lost.name).as_str();
+        let named = u8::try_from(options.founders.len()).ok().filter(|count| count % 2 == 1);
+        let founders = self.control_planes.or(named).unwrap_or_else(|| lost.founders());
+        let mut plan = options.plan(name, founders)?;
+        let mut rebuild = lost.bequeath_to_machines(&mut plan, self.encrypt);
+        plan.changes.extend(options.overrides());
+        if options.release_keys.is_empty() {
+            rebuild.notes.extend(plan.trust_releases_of(lost));
+        }
+        let mut endpoints = endpoints.to_vec();
+        if options.fixed.is_empty() {
+            let peers = plan.peers().map_err(InitError::Config)?;
+            rebuild.notes.extend((!peers.is_empty()).then(|| {
+                format!(
+                    "The nodes look for each other at {}; --static names other addresses.",
+                    peers.join(", ")
+                )
+            }));
+            endpoints = joined(&endpoints, &peers);
+        }
+        if endpoints.is_empty() && options.fixed.is_empty() && lost.local_block().is_none() {
+            plan.guesses = lost.control_plane_addresses();
+        }
+        // The context and the directory of the lost cluster may have survived it.
+        let own_name = free_name(name, |name| {
+            !options.no_context && store.unused_directory(name).is_err()
+                || options.out.is_none() && Path::new(name).symlink_metadata().is_ok()
+        });
+        if own_name != name {
+            rebuild.notes.push(format!("The name {name} is taken on this machine, so {own_name} stands for the new cluster here."));
+        }
+        let documents = |plan: &NewCluster| Ok(vec![(NODE_FILE, plan.document()?)]);
+        let view = options.write_plan((&own_name, plan), store, &endpoints, documents)?;
+        Ok(InitView { rebuild: Some(rebuild), ..view })
     }
 }
 
+/// Returns the first list, and those items of the second that it lacks.
+fn joined(first: &[String], second: &[String]) -> Vec<String> {
+    first.iter().chain(second.iter().filter(|item| !first.contains(item))).cloned().collect()
+}
+
 impl InitOptions {
-    /// Generates the cluster of these options. `machines` is the number of addresses that were given.
-    fn plan(&self, name: &str, expect: u8, machines: usize) -> Result<NewCluster, InitError> {
+    /// Generates the cluster of these options.
+    fn plan(&self, name: &str, expect: u8) -> Result<NewCluster, InitError> {
         let release_keys = NewReleaseKeys::choose(&self.release_keys)?;
         let mut plan = NewCluster::trusting(name, expect, &self.operator, release_keys);
         plan.template.mdns = !self.no_mdns;
-        let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
-        plan.template.kubernetes = self.kubernetes.clone().map(|binaries| (binaries, key()));
-        // That many machines could found a cluster on each side of a partition.
-        let is_large = self.founders.is_empty() && machines >= 2 * usize::from(expect);
-        let default = if is_large { Duration::ZERO } else { BOOTSTRAP_WINDOW };
-        plan.template.bootstrap_window = window_from_now(self.bootstrap_window.unwrap_or(default));
+        plan.set_kubernetes(self.kubernetes.clone());
         plan.template.founders.clone_from(&self.founders);
         plan.template.static_peers.clone_from(&self.fixed);
         Ok(plan)
     }
 
+    /// Returns the merge patches by which the given options replace inherited fields.
+    fn overrides(&self) -> impl Iterator<Item = String> {
+        let binaries = self.kubernetes.as_ref().map(|path| path.to_string_lossy());
+        let sections = [
+            self.no_mdns.then(|| json!({"discovery": {"mdns": false}})),
+            (!self.fixed.is_empty()).then(|| json!({"discovery": {"static": self.fixed}})),
+            binaries.map(|binaries| json!({"kubernetes": {"binaries": binaries}})),
+        ];
+        sections.into_iter().flatten().map(|section| json!({"machine": section}).to_string())
+    }
+
+    /// `machines` is the number of addresses that were given.
+    fn window(&self, expect: u8, machines: usize) -> Option<Range<UnixMillis>> {
+        // That many machines could found a cluster on each side of a partition.
+        let is_large = self.founders.is_empty() && machines >= 2 * usize::from(expect);
+        let default = if is_large { Duration::ZERO } else { BOOTSTRAP_WINDOW };
+        window_from_now(self.bootstrap_window.unwrap_or(default))
+    }
+
     /// Writes the context of a new cluster, and the files that `documents` returns by their names.
     pub(crate) fn write(
-        self,
+        &self,
         (name, control_planes, settings): (&NodeName, u8, FirstSettings),
         store: &ContextStore,
         endpoints: &[String],
         documents: impl FnOnce(&NewCluster) -> Result<GeneratedFiles, ConfigError>,
     ) -> Result<InitView, InitError> {
-        let Self { ref out, ref fixed, no_mdns, no_context, .. } = self;
-        let name = name.as_str();
+        let plan = NewCluster { settings, ..self.plan(name.as_str(), control_planes)? };
+        self.write_plan((name.as_str(), plan), store, endpoints, documents)
+    }
+
+    /// `name` is that of the context and of the default directory.
+    fn write_plan(
+        &self,
+        (name, mut plan): (&str, NewCluster),
+        store: &ContextStore,
+        endpoints: &[String],
+        documents: impl FnOnce(&NewCluster) -> Result<GeneratedFiles, ConfigError>,
+    ) -> Result<InitView, InitError> {
+        let Self { ref out, ref fixed, no_mdns, no_context, .. } = *self;
         // They are addresses of nodes, so operators find the cluster there too.
-        let mut endpoints = endpoints.to_vec();
-        endpoints.extend(
-            fixed
-                .iter()
-                .filter(|address| !endpoints.contains(address))
-                .cloned()
-                .collect::<Vec<_>>(),
-        );
-        let endpoints = endpoints.as_slice();
+        let endpoints = &joined(endpoints, fixed);
+        let control_planes = plan.template.expect;
+        plan.template.bootstrap_window = self.window(control_planes, endpoints.len());
         let directory = out.clone().unwrap_or_else(|| PathBuf::from(name));
-        let plan = NewCluster { settings, ..self.plan(name, control_planes, endpoints.len())? };
         let config = directory.join(NODE_FILE);
         let mut all: Vec<_> = documents(&plan)
             .map_err(InitError::Config)?
             .into_iter()
             .map(|(name, text)| (directory.join(name), text))
             .collect();
+        all.extend(plan.key_files(&directory));
         // Otherwise the directory is a backup, which never learns that the cluster exists.
-        all.extend(plan.context(
-            &directory,
-            endpoints,
-            None,
-            no_context.then(BootstrapPermit::default),
-        )?);
+        let permit = no_context.then(BootstrapPermit::default);
+        all.extend(plan.context((&directory, &directory), endpoints, None, permit)?);
         let mut added = None;
         if !no_context {
-            let context = store.unused_directory(name)?;
-            all.extend(plan.context(
-                &context,
-                endpoints,
-                None,
-                Some(BootstrapPermit::default()),
-            )?);
+            let (context, permit) = (store.unused_directory(name)?, BootstrapPermit::default());
+            all.extend(plan.context((&context, &directory), endpoints, None, Some(permit))?);
             added = Some(context);
         }
         plan.create_files(&all, &directory, added.as_deref().map(|context| (store, context)))?;
         let previous = if added.is_some() { store.set_current(name)? } else { None };
-        if no_mdns && control_planes > 1 && plan.template.static_peers.is_empty() {
+        if no_mdns && control_planes > 1 && plan.peers().is_ok_and(|peers| peers.is_empty()) {
             print_notice(&format!(
                 "with --no-mdns and without --static, the nodes cannot find each other\n\
                  try: add addresses or DNS names to machine.discovery in {} before you copy it",
@@ -359,7 +492,7 @@ impl InitOptions {
             ));
         }
         Ok(InitView {
-            cluster_name: name.to_owned(),
+            cluster_name: plan.template.cluster_name,
             control_planes,
             bootstrap_window_end: plan
                 .template
@@ -370,6 +503,7 @@ impl InitOptions {
             files: all.into_iter().map(|(path, _)| path).collect(),
             has_kubernetes: plan.template.kubernetes.is_some(),
             settings: (!plan.settings.is_empty()).then(|| directory.join(SETTINGS)),
+            rebuild: None,
             previous,
             directory,
         })
@@ -391,6 +525,8 @@ pub(crate) struct InitView {
     /// The directory with the cluster's first settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     settings: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rebuild: Option<RebuildView>,
     #[serde(skip)]
     has_kubernetes: bool,
     /// Previous current context. None if it did not change.
@@ -418,13 +554,10 @@ impl Render for InitView {
             || format!("\n\nFirst, to use the key written here: musterctl context add {directory} -e ADDRESS"),
             |_| String::new(),
         );
-        let (last, keep) = if self.has_kubernetes {
-            (
-                "kubeconfig",
-                "\nKeep a copy of node.yaml: a snapshot of etcd needs its encryption key.",
-            )
-        } else {
-            ("health --wait", "")
+        let (last, keep) = match &self.rebuild {
+            Some(rebuild) => ("restore", rebuild.lines()),
+            None if self.has_kubernetes => ("kubeconfig", KEEP_BACKUP_KEY.to_owned()),
+            None => ("health --wait", KEEP_BACKUP_KEY.to_owned()),
         };
         let settings = self.settings.as_ref().map_or_else(String::new, |path| {
             format!("\n`musterctl {last}` gives the cluster the settings in {}; `config apply -f` changes them later.", path.display())
@@ -436,17 +569,25 @@ they wait"
             ),
             None => "The machines wait".to_owned(),
         };
-        format!(
-            "Wrote the cluster {name} to {directory}: node.yaml holds the token, keep the .key files \
-             private.{keep}{settings}{import}\n\n\
-             Next:\n  \
-             1. musterctl os image --config {config} -o {name}.iso\n  \
+        let wrote = format!(
+            "Wrote the cluster {} to {directory}: node.yaml holds the token, keep the .key files \
+             private.\n{keep}{settings}{import}",
+            self.cluster_name
+        );
+        let steps = format!(
+            "Next:\n  \
+             1. musterctl os image --config {config} -o {}.iso\n  \
              2. Boot the machines from that image: {nodes}, and any number of workers.\n  \
-             3. musterctl {last}\n\n\
-             To keep your own Linux instead, see docs/guide/install.md.\n\
-             {window} until the first contact of musterctl permits the bootstrap.",
-            name = self.cluster_name,
-        )
+             3. musterctl {last}",
+            self.cluster_name
+        );
+        let other = format!(
+            "To keep your own Linux instead, see docs/guide/install.md.\n\
+             {window} until the first contact of musterctl permits the bootstrap."
+        );
+        let parts =
+            if self.rebuild.is_some() { [wrote, other, steps] } else { [wrote, steps, other] };
+        parts.join("\n\n")
     }
 }
 
@@ -456,8 +597,9 @@ mod tests {
 
     fn init(name: &str, out: PathBuf) -> Init {
         Init {
-            name: name.parse().unwrap(),
-            control_planes: 3,
+            name: name.parse().ok(),
+            control_planes: None,
+            backup: FromBackupOptions::default(),
             encrypt: false,
             settings: FirstSettingsOptions::default(),
             options: InitOptions {
@@ -490,7 +632,7 @@ mod tests {
         init("demo", out.clone()).write(&store, &[]).unwrap();
         assert_eq!(
             entries(&out),
-            ["context.yaml", "node.yaml", "operator.key", "release.key", "token"]
+            ["backup.key", "context.yaml", "node.yaml", "operator.key", "release.key", "token"]
         );
         let context = store.open(None).unwrap();
         let config = ConfigDocument::parse(
@@ -560,6 +702,92 @@ mod tests {
         let config = config.effective(&"cp-1".parse().unwrap()).unwrap();
         assert_eq!(config.cluster.founders, founders.map(|name| name.parse().unwrap()));
         assert!(matches!(write("two", &founders[1..]), Err(InitError::Config(_))));
+    }
+
+    #[test]
+    fn only_the_public_part_of_the_backup_key_leaves_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        let view = init("demo", dir.path().join("demo")).write(&store, &[]).unwrap();
+        let file = view.directory.join(BACKUP_KEY);
+        let key = std::fs::read_to_string(&file).unwrap();
+        let has_key =
+            |path: &&PathBuf| std::fs::read_to_string(path).unwrap().contains("AGE-SECRET");
+        assert_eq!(view.files.iter().filter(has_key).collect::<Vec<_>>(), [&file]);
+        assert!(!std::fs::read_to_string(view.config).unwrap().contains("age1"));
+        store.add(&store.open(view.directory.to_str()).unwrap(), "copy", &[], None).unwrap();
+        for name in ["demo", "copy"] {
+            let owed = store.open(Some(name)).unwrap().description.owed_backup_key;
+            assert_eq!(owed, muster_age::public_key_of(&key));
+        }
+    }
+
+    /// Returns the cluster `demo` of three machines, of which one had these further fields of `machine`.
+    fn lost(store: &ContextStore, directory: &Path, fields: &serde_json::Value) -> LostCluster {
+        use muster_messages::operator::{BackupDescription, BackupMember};
+        let mut old = init("demo", directory.join("old"));
+        (old.encrypt, old.options.kubernetes) = (true, Some("/opt/k8s".into()));
+        let text = std::fs::read_to_string(old.write(store, &[]).unwrap().config).unwrap();
+        let patch =
+            json!({"machine": fields, "cluster": {"network": {"podSubnet": "10.8.0.0/16"}}});
+        let text = merge_patch(&[(String::new(), text)].into(), &patch.to_string()).unwrap();
+        let member = BackupMember { is_control_plane: true, ..BackupMember::default() };
+        let description = BackupDescription {
+            members: vec![member; 3],
+            operator_names: vec!["admin".to_owned()],
+            node_file: muster_config::without_secrets(&text[""]).unwrap(),
+            secrets_keys: [("key".to_owned(), vec![0; 32])].into(),
+            ..BackupDescription::default()
+        };
+        let cluster_id = Some(muster_types::ClusterId::from_bytes([7; 32]));
+        let source = RebuildSource { backup: "/b".to_owned(), identity: "/k".into(), cluster_id };
+        LostCluster { name: "demo".parse().unwrap(), source, description }
+    }
+
+    #[test]
+    fn a_rebuild_inherits_the_old_file_unless_an_option_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        let network = json!({"hostname": "cp-1", "port": 7000});
+        let fields = json!({"network": network, "discovery": {"static": ["192.0.2.1"]}});
+        let lost = lost(&store, dir.path(), &fields);
+        let rebuild = |out: &str, fixed: &[&str]| {
+            let mut new = Init { name: None, ..init("any", dir.path().join(out)) };
+            new.options.fixed = fixed.iter().map(ToString::to_string).collect();
+            let view = new.write_rebuild(&lost, &store, &[]).unwrap();
+            let text = std::fs::read_to_string(&view.config).unwrap();
+            let config = ConfigDocument::parse(&text, &|_| Ok(())).unwrap();
+            (view, text, config.effective(&"other".parse().unwrap()).unwrap())
+        };
+
+        let (view, text, config) = rebuild("new", &[]);
+        let context = store.open(None).unwrap();
+        assert_eq!((&*context.name, &*config.cluster.name), ("demo-2", "demo"));
+        assert_eq!(context.description.endpoints, ["192.0.2.1:7000"]);
+        assert_eq!(context.description.rebuild.as_ref(), Some(&lost.source));
+        assert_eq!(config.cluster.rebuild_of, lost.source.cluster_id);
+        assert_eq!((config.cluster.expect, &*config.cluster.operators[0].name), (3, "admin-2"));
+        assert!(config.kubernetes.unwrap().encryption_key.is_none());
+        assert!(text.contains("10.8.0.0/16") && text.contains("/opt/k8s"), "{text}");
+        let recovery = std::fs::read_to_string(view.directory.join(RECOVERY_KEY)).unwrap();
+        assert!(text.contains(&muster_age::public_key_of(&recovery).unwrap()));
+        assert_eq!(text.matches("age1").count(), 1);
+        assert!(!view.directory.join(BACKUP_KEY).exists());
+        assert_eq!(context.description.owed_backup_key, None);
+
+        let (_, _, config) = rebuild("moved", &["192.0.2.9:7000"]);
+        assert_eq!(config.discovery.static_peers, ["192.0.2.9:7000"]);
+        assert_eq!(store.open(Some("demo-3")).unwrap().description.endpoints, ["192.0.2.9:7000"]);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_inherited_still_leads_to_kubernetes_and_encryption() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        let lost = lost(&store, dir.path(), &json!({"unknown": 1}));
+        let view = init("new", dir.path().join("new")).write_rebuild(&lost, &store, &[]).unwrap();
+        assert!(view.has_kubernetes && view.directory.join(RECOVERY_KEY).exists());
+        assert!(std::fs::read_to_string(view.config).unwrap().contains("age1"));
     }
 
     #[test]

@@ -60,8 +60,9 @@ pub(super) async fn add_key(
     api.start_privileged_rollout("start the rollout", plan).await?;
     files::create_all(&[(path.to_owned(), format!("{}\n", rotation.encryption_key).as_bytes())])?;
     print_notice(&format!(
-        "Wrote the new key to {shown}. Keep it, and the old one: a snapshot of etcd needs the key of its time as \
-         cluster.secretboxEncryptionSecret. Take a snapshot when the rotation is finished."
+        "Wrote the new key to {shown}. A backup has the keys of its time; run `musterctl backup` when the rotation is \
+         finished. Keep this file, and the old key, only for plain snapshots of etcd, which need theirs as \
+         cluster.secretboxEncryptionSecret."
     ));
     Ok(())
 }

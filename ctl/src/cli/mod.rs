@@ -402,7 +402,7 @@ async fn execute(
     out: &mut Printer<'_>,
 ) -> Result<(), CommandFailure> {
     match command {
-        Command::Init(init) => init.run(&ContextStore::of_user()?, &global.endpoints, out),
+        Command::Init(init) => init.run(&ContextStore::of_user()?, &global.endpoints, out).await,
         Command::Bootstrap(bootstrap) => bootstrap.run(&mut api()?, global.timeout, out).await,
         Command::Members(members) => members.run(&mut api()?, out).await,
         Command::Status(status) => status.run(&mut api()?, out).await,

@@ -41,8 +41,9 @@ pub(crate) struct Rotate {
     /// Pause between the phases, until `musterctl rollout resume`; always so for keys that pods use
     #[arg(long)]
     pause: bool,
-    /// File of the new key for Secrets, which a restore needs; it is created if it does not exist
-    #[arg(long, value_name = "FILE", value_parser = parse::path, required_if_eq("keys", "secrets"))]
+    /// File of the new key for Secrets, which a snapshot of etcd needs; it is created if it does not exist. A rotation
+    /// that has begun continues without it
+    #[arg(long, value_name = "FILE", value_parser = parse::path)]
     key_file: Option<PathBuf>,
     #[command(flatten)]
     start: Start,

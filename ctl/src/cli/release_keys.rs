@@ -69,6 +69,20 @@ impl NewReleaseKeys {
             .expect("one new key is valid")
     }
 
+    /// Trusts the keys of a lost cluster in place of the publisher's, which that may have left out. Returns those for
+    /// which there is no room.
+    pub(crate) fn inherit(&mut self, keys: &[String]) -> Vec<String> {
+        if !keys.is_empty() {
+            self.trusted.truncate(1);
+        }
+        let mut add = |key: &&String| {
+            let more = key.parse().ok().map(|key| [self.trusted.clone(), vec![key]].concat());
+            let more = more.filter(|more| TrustedKeys::new(more.clone(), 1).is_ok());
+            more.map(|more| self.trusted = more).is_some()
+        };
+        keys.iter().filter(|key| !add(key)).cloned().collect()
+    }
+
     fn with_publisher(
         choices: &[ReleaseKeyChoice],
         publisher: Option<&str>,
@@ -130,6 +144,18 @@ mod tests {
         assert!(owner.private.is_some() && !owner.trusted.contains(&publisher));
         let named = choose(&["publisher", other.as_str()], built_in).unwrap();
         assert!(named.private.is_none() && named.trusted == [publisher, other]);
+    }
+
+    #[test]
+    fn a_rebuilt_cluster_trusts_the_old_keys_that_fit_and_no_new_publisher() {
+        let publisher = generate().0;
+        let mut keys = choose(&[], Some(publisher.as_str())).unwrap();
+        let owner = keys.trusted[0].clone();
+        let old: Vec<_> = (0..40).map(|_| generate().0.to_string()).collect();
+        let left_out = keys.inherit(&old);
+        let trusted: Vec<_> = keys.trusted[1..].iter().map(ToString::to_string).collect();
+        assert!(keys.trusted[0] == owner && !left_out.is_empty());
+        assert_eq!([trusted, left_out].concat(), old);
     }
 
     #[test]

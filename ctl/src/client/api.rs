@@ -22,7 +22,7 @@ use super::search::{self, SEARCH_TIME};
 use super::selector::NodeArgument;
 use super::session::{GrpcClient, Session};
 use super::stagger::first_success;
-use super::{bootstrap, trust};
+use super::{bootstrap, first_backup_key, trust};
 use crate::context::{ClusterContext, ContextError, TrustAnchor};
 
 /// Default timeout of one call; `--timeout` overrides it.
@@ -398,6 +398,11 @@ impl ApiClient {
                     None => break,
                 },
             };
+            // The clients for single nodes run in parallel, and after a call without a node.
+            if self.node.is_none() && self.context.description.owed_backup_key.is_some() {
+                let client = &mut session.client;
+                Box::pin(first_backup_key::give(client, &mut self.context, deadline)).await;
+            }
             let request = self.request(message.clone(), deadline);
             let outcome = timeout_at(deadline, call(&mut session.client, request)).await;
             let endpoint = session.endpoint().to_owned();
@@ -462,7 +467,7 @@ impl ApiClient {
 
     /// Opens a session with the first of `endpoints` that answers, and removes those with a result.
     async fn open(
-        &self,
+        &mut self,
         endpoints: &mut Vec<String>,
         attempts: &mut Vec<FailedAttempt>,
         deadline: Instant,
@@ -481,7 +486,7 @@ impl ApiClient {
         if let Some(session) =
             opened.as_mut().filter(|session| session.has_cross_certificate && !anchor.ignores_dates)
         {
-            let followed = Box::pin(trust::follow_rotation(session, &self.context, &anchor));
+            let followed = Box::pin(trust::follow(session, &mut self.context, &anchor));
             timeout_at(deadline, followed).await.ok();
         }
         Ok(opened)

@@ -269,7 +269,8 @@ fn describe_attempts(attempts: &[FailedAttempt], given: bool) -> String {
         return format!(
             "no member of this cluster answered: {each}\n\
              possible causes: not a member yet, another cluster, a worker without a control-plane \
-             node, too many open connections from this address\n\
+             node, too many open connections from this address, a rebuilt cluster before \
+             `musterctl restore`\n\
              try: {members}\n\
              if it is not a member yet: `musterctl status --context ./DIR -e ADDRESS`, with the \
              directory that `musterctl init` wrote, or the log of its musterd shows what it waits for"

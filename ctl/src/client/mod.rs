@@ -9,6 +9,7 @@ mod calls;
 mod classify;
 mod endpoint;
 mod error;
+mod first_backup_key;
 mod first_release_keys;
 mod node_guard;
 mod nodes;

@@ -1,7 +1,9 @@
-//! The trust anchor after the first contact: rotations, and peers of another cluster.
+//! The trust anchor after the first contact: rotations, rebuilds, and peers of another cluster.
 
 use muster_messages::operator::VersionRequest;
 use muster_pki::bundle::TrustBundle;
+use muster_types::text::sanitize;
+use muster_types::{ClusterId, NodeName};
 use tokio::time::Instant;
 
 use super::error::{AttemptFailureKind, FailedAttempt};
@@ -9,19 +11,34 @@ use super::session::Session;
 use crate::context::{ClusterContext, ContextStore, TrustAnchor};
 use crate::output::print_notice;
 
-/// Pins the authorities that the cluster names over a verified session.
-pub(super) async fn follow_rotation(
+/// Pins the authorities that the cluster names over a verified session, and the id that a rebuild has given it.
+pub(super) async fn follow(
     session: &mut Session,
-    context: &ClusterContext,
+    context: &mut ClusterContext,
     pinned: &TrustAnchor,
 ) {
     let Ok(reply) = session.client.version(VersionRequest {}).await else { return };
-    let Ok(current) = TrustBundle::from_der(reply.into_inner().machine_authorities) else { return };
+    let reply = reply.into_inner();
+    let Ok(current) = TrustBundle::from_der(reply.machine_authorities) else { return };
     if current != pinned.authorities
         && let Err(error) = context.set_authorities(&current)
     {
         print_notice(&format!("this context still trusts a replaced authority: {error}"));
+        return;
     }
+    let id = reply.cluster_id.parse::<ClusterId>().ok().filter(|id| *id != pinned.cluster_id);
+    let Some((id, name)) = id.zip(reply.cluster_name.parse::<NodeName>().ok()) else { return };
+    let former = sanitize(&context.description.cluster_name);
+    let updated = context.update(|file| {
+        (file.cluster_id, file.cluster_name) = (Some(id), name.to_string());
+    });
+    print_notice(&match updated {
+        Ok(()) => format!(
+            "{former} was rebuilt from a backup; this context now trusts only the new cluster, {name} ({})",
+            id.short()
+        ),
+        Err(error) => format!("this context still has the id of the lost cluster: {error}"),
+    });
 }
 
 /// Adds to a failed attempt the cluster that the node, or the operator's key, belongs to. A node does not name its
@@ -57,6 +74,11 @@ pub(super) async fn name_other_cluster(
             "{}; the {subject} belongs to the cluster {} (--context {})",
             attempt.why, other.description.cluster_name, other.name
         );
+        let rebuild = other.description.rebuild.as_ref();
+        if rebuild.is_some_and(|source| source.cluster_id == own.description.cluster_id) {
+            let command = format!("`musterctl restore --context {}`", other.name);
+            attempt.why = format!("{}, and accepts this context after {command}", attempt.why);
+        }
         return;
     }
 }

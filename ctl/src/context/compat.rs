@@ -17,6 +17,8 @@ fn a_context_is_read_as_it_was_written() {
         local: Some(PathBuf::from("/var/lib/demo")),
         release_keys: Vec::new(),
         owes_release_keys: false,
+        owed_backup_key: None,
+        backup_key_file: None,
         rebuild: None,
         bootstrap: None,
         unknown: BTreeMap::new(),

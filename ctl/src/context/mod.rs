@@ -35,6 +35,9 @@ pub(crate) const RELEASE_KEY: &str = "release.key";
 
 /// File beside a new `node.yaml` with the key that unlocks encrypted disks.
 pub(crate) const RECOVERY_KEY: &str = "recovery.key";
+
+/// File beside a new `node.yaml` with the key that opens the cluster's backups.
+pub(crate) const BACKUP_KEY: &str = "backup.key";
 const TOKEN: &str = "token";
 
 /// The founding token after the first contact, for `bootstrap --again`.
@@ -154,6 +157,12 @@ pub(crate) struct ContextFile {
     /// This context has not given those keys to the cluster yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) owes_release_keys: bool,
+    /// The public part of the first key for backups, until the cluster has it. Whoever knows it can forge a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owed_backup_key: Option<String>,
+    /// The place where `init` has written that key, for `bootstrap --again`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup_key_file: Option<PathBuf>,
     /// The machines that this context has permitted to found its cluster. Only the one context that may permit a
     /// bootstrap has it, until it meets a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,6 +182,9 @@ pub(crate) struct RebuildSource {
     pub(crate) backup: String,
     /// The absolute path of the file with the key.
     pub(crate) identity: PathBuf,
+    /// The lost cluster.
+    #[serde(default, rename = "clusterId")]
+    pub(crate) cluster_id: Option<ClusterId>,
 }
 
 /// Format of the description that this build writes, and the newest it reads.
@@ -180,7 +192,7 @@ pub(crate) const FORMAT: u32 = 1;
 
 /// The fields of a [`ContextFile`]. A new one must differ from these by more than two letters, or an
 /// older `musterctl` takes it for a typing error.
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 13] = [
     "format",
     "clusterName",
     "operator",
@@ -190,6 +202,8 @@ const FIELDS: [&str; 11] = [
     "local",
     "releaseKeys",
     "owesReleaseKeys",
+    "owedBackupKey",
+    "backupKeyFile",
     "bootstrap",
     "rebuild",
 ];
@@ -349,6 +363,8 @@ impl ClusterContext {
             local: None,
             bootstrap: None,
             owes_release_keys: false,
+            owed_backup_key: None,
+            backup_key_file: None,
             rebuild: None,
             ..self.description.clone()
         };

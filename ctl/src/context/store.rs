@@ -293,6 +293,8 @@ mod tests {
             local: None,
             release_keys: Vec::new(),
             owes_release_keys: false,
+            owed_backup_key: None,
+            backup_key_file: None,
             rebuild: None,
             unknown: std::collections::BTreeMap::new(),
         };

@@ -69,6 +69,27 @@ impl AddressBlock {
         Some(Self([a, b, c]))
     }
 
+    /// Returns the block in which `cluster create` would give nodes these addresses. `None` for other machines.
+    pub(crate) fn of_nodes(addresses: &[IpAddr]) -> Option<Self> {
+        let block = Self::parse(&addresses.first()?.to_string())?;
+        let [a, b, _] = block.0;
+        let is_ours = a == 127 && (FIRST..=LAST).contains(&b) || PRIVATE.contains(&[a, b]);
+        let is_node = |address: &IpAddr| {
+            (1..=7).any(|number| block.control_plane(number) == *address)
+                || (1..=WORKERS).any(|number| block.worker(number) == *address)
+        };
+        (is_ours && addresses.iter().all(is_node)).then_some(block)
+    }
+
+    pub(crate) fn is_loopback(self) -> bool {
+        self.host(0).is_loopback()
+    }
+
+    /// Returns true for a loopback block in which all ports of the nodes are free.
+    pub(crate) fn is_free_loopback(self, control_planes: u8, workers: u8) -> bool {
+        self.is_loopback() && self.probe(control_planes, workers).is_ok()
+    }
+
     /// Address of the n-th control-plane node, from 1.
     pub(crate) fn control_plane(self, number: u8) -> IpAddr {
         self.host(number)
@@ -206,6 +227,19 @@ mod tests {
         assert_eq!(find(&["10.77.255.9", "10.77.0.0/23"]).unwrap(), "10.77.2.0/24");
         assert_eq!(find(&["10.0.0.0/8"]).unwrap(), "172.29.255.0/24");
         assert_eq!(find(&["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]), None);
+    }
+
+    #[test]
+    fn only_the_addresses_of_a_local_cluster_have_a_block() {
+        let block = |addresses: &[&str]| {
+            let addresses: Vec<_> = addresses.iter().map(|text| text.parse().unwrap()).collect();
+            AddressBlock::of_nodes(&addresses).map(|block| block.to_string())
+        };
+        assert_eq!(block(&["127.70.3.1", "127.70.3.101"]).unwrap(), "127.70.3.0/24");
+        assert_eq!(block(&["10.77.9.3"]).unwrap(), "10.77.9.0/24");
+        for other in [&["192.168.1.11"][..], &["10.0.0.1"], &["10.77.9.1", "10.77.8.2"], &[]] {
+            assert_eq!(block(other), None, "{other:?}");
+        }
     }
 
     #[test]

@@ -114,13 +114,17 @@ pub(super) fn foreign_owner(cluster: &Path) -> Option<String> {
     Some(format!("another user can change {}: use another --dir", found.display()))
 }
 
-/// Finds a private block outside of `routes` and `taken`.
+/// Finds a private block outside of `routes` and `taken`: the preferred one, if it is free.
 pub(crate) fn find_block(
     mut routes: Vec<Subnet>,
     taken: impl Iterator<Item = String>,
+    preferred: Option<AddressBlock>,
 ) -> Result<AddressBlock, MachineError> {
     routes.extend(taken.filter_map(|block| parse_destination(&block)));
-    AddressBlock::find_private(&routes, rand::random()).ok_or(MachineError::NoSubnet)
+    let is_free = |block: &AddressBlock| !routes.iter().any(|route| block.overlaps(*route));
+    let preferred = preferred.filter(|block| !block.is_loopback()).filter(is_free);
+    let any = || AddressBlock::find_private(&routes, rand::random());
+    preferred.or_else(any).ok_or(MachineError::NoSubnet)
 }
 
 /// Returns the destinations of this machine's routes, except the default one.

@@ -19,7 +19,7 @@ use super::machines::{LocalMachinesRecord, STATE_DIR, remove_cgroups};
 use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity, processes_with_open};
 use super::program::{MusterdNotFound, NodePrograms};
 use super::qemu::{QemuRecord, VirtualMachine};
-use crate::context::RECOVERY_KEY;
+use crate::context::{BACKUP_KEY, RECOVERY_KEY};
 use crate::files::{self, FileError};
 
 const FILE: &str = "cluster.yaml";
@@ -380,6 +380,7 @@ impl ClusterRecord {
     /// is not on record runs in it.
     pub(crate) fn check_removable(&self, directory: &Path) -> Result<(), ClusterRecordError> {
         let mut ours = vec![directory.join("node.yaml"), Self::path(directory)];
+        ours.push(directory.join(BACKUP_KEY));
         ours.extend(self.qemu.as_ref().map(|_| directory.join(RECOVERY_KEY)));
         ours.extend(self.nodes.iter().map(|node| node.directory(directory)));
         ours.extend(self.kubernetes.iter().map(|_| LocalMachinesRecord::script(directory)));
@@ -418,6 +419,7 @@ impl ClusterRecord {
         files::remove(&LocalMachinesRecord::script(directory))?;
         files::remove(&directory.join("node.yaml"))?;
         files::remove(&directory.join(RECOVERY_KEY))?;
+        files::remove(&directory.join(BACKUP_KEY))?;
         files::remove(&Self::path(directory))?;
         fs::remove_dir(directory).map_err(|e| failed(directory, e))
     }

@@ -126,6 +126,8 @@ fn check_config(config: &NodeConfig) {
         mdns: config.discovery.mdns,
         static_peers: config.discovery.static_peers.clone(),
         kubernetes: None,
+        encryption_key: None,
+        rebuild_of: cluster.rebuild_of,
         etcd_binary: config.etcd.binary.clone(),
     };
     let text = template.render();

@@ -7,7 +7,7 @@ use std::fmt::{self, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use muster_types::{NodeName, UnixMillis};
+use muster_types::{ClusterId, NodeName, UnixMillis};
 use zeroize::Zeroizing;
 
 use super::field::FieldDefinition;
@@ -32,8 +32,12 @@ pub struct ConfigTemplate {
     /// Static peers as `host:port`; if empty, an example is written as a comment.
     pub static_peers: Vec<String>,
     pub etcd_binary: Option<PathBuf>,
-    /// Directory of Kubernetes' programs, and the key for its Secrets.
-    pub kubernetes: Option<(PathBuf, SecretText)>,
+    /// Directory of Kubernetes' programs.
+    pub kubernetes: Option<PathBuf>,
+    /// The key for Secrets.
+    pub encryption_key: Option<SecretText>,
+    /// The lost cluster whose backup the new one waits for.
+    pub rebuild_of: Option<ClusterId>,
 }
 
 impl ConfigTemplate {
@@ -121,9 +125,9 @@ impl ConfigTemplate {
         } else if is(machine::ETCD_BINARY.path()) {
             self.etcd_binary.as_deref().map(Given::Path)
         } else if is(kubernetes::BINARIES.path()) {
-            self.kubernetes.as_ref().map(|(binaries, _)| Given::Path(binaries))
+            self.kubernetes.as_deref().map(Given::Path)
         } else if is(kubernetes::ENCRYPTION_KEY.path()) {
-            self.kubernetes.as_ref().map(|(_, key)| Given::Text(key.expose()))
+            self.encryption_key.as_ref().map(|key| Given::Text(key.expose()))
         } else if is(cluster::CLUSTER_NAME.path()) {
             Some(Given::Text(&self.cluster_name))
         } else if is(cluster::EXPECT.path()) {
@@ -134,6 +138,8 @@ impl ConfigTemplate {
             self.bootstrap_window.as_ref().map(|window| Given::Time(window.start))
         } else if is(cluster::WINDOW_END.path()) {
             self.bootstrap_window.as_ref().map(|window| Given::Time(window.end))
+        } else if is(cluster::REBUILD_OF.path()) {
+            self.rebuild_of.map(Given::Cluster)
         } else if is(cluster::OPERATORS.path()) {
             Some(Given::Operators(&self.operators))
         } else if is(patches::PATCHES.path()) {
@@ -149,6 +155,7 @@ enum Given<'a> {
     Word(&'static str),
     Number(u8),
     Time(UnixMillis),
+    Cluster(ClusterId),
     Text(&'a str),
     Path(&'a Path),
     Texts(&'a [String]),
@@ -165,6 +172,7 @@ impl Given<'_> {
             Self::Word(word) => writeln!(out, " {word}"),
             Self::Number(number) => writeln!(out, " {number}"),
             Self::Time(time) => writeln!(out, " \"{}\"", time.to_rfc3339()),
+            Self::Cluster(id) => writeln!(out, " \"{id}\""),
             Self::Text(text) => writeln!(out, " \"{text}\""),
             Self::Path(path) => writeln!(out, " \"{}\"", escaped(path)),
             Self::Texts(texts) => {

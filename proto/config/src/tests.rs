@@ -44,6 +44,8 @@ pub(super) fn template() -> ConfigTemplate {
         mdns: true,
         static_peers: Vec::new(),
         kubernetes: None,
+        encryption_key: None,
+        rebuild_of: None,
         etcd_binary: None,
     }
 }

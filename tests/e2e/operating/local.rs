@@ -14,30 +14,30 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// User with a separate home directory. Drop destroys the user's clusters.
-struct User {
+pub(super) struct User {
     home: tempfile::TempDir,
     _shared: MachineLock,
 }
 
 impl User {
-    fn new() -> Result<Self> {
+    pub(super) fn new() -> Result<Self> {
         let home = tempfile::Builder::new().prefix("muster-user-").tempdir()?;
         Ok(Self { home, _shared: MachineLock::shared()? })
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
-    fn ctl(&self, args: &[&str]) -> Result<CommandOutput> {
+    pub(super) fn ctl(&self, args: &[&str]) -> Result<CommandOutput> {
         ctl_in(self.home.path(), args)
     }
 
-    fn ask(&self, args: &[&str]) -> Result<Value> {
+    pub(super) fn ask(&self, args: &[&str]) -> Result<Value> {
         self.ctl(&[args, &["-o", "json"]].concat())?.json()
     }
 
-    fn create(&self, name: &str, control_planes: &str, workers: &str) -> Result<Value> {
+    pub(super) fn create(&self, name: &str, control_planes: &str, workers: &str) -> Result<Value> {
         let size = ["--control-planes", control_planes, "--workers", workers];
         self.ask(&[&["cluster", "create", "--no-kubernetes", "--name", name][..], &size].concat())
     }
@@ -63,11 +63,11 @@ fn list(answer: &Value, field: &str) -> Vec<Value> {
     answer[field].as_array().cloned().unwrap_or_default()
 }
 
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+pub(super) fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
-fn names(answer: &Value, field: &str) -> Vec<String> {
+pub(super) fn names(answer: &Value, field: &str) -> Vec<String> {
     let mut names: Vec<_> =
         list(answer, field).iter().map(|n| text(n, "name").to_owned()).collect();
     names.sort();

@@ -10,6 +10,7 @@ mod installed;
 mod limits;
 mod lists;
 mod local;
+mod local_rebuild;
 mod log_destinations;
 mod monitoring;
 mod muster_init;

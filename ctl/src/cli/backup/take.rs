@@ -72,6 +72,7 @@ async fn receive(
     to_bucket: bool,
     mut write: impl FnMut(&[u8]) -> Result<(), CommandFailure>,
 ) -> Result<TakenBackup, CommandFailure> {
+    api.deliver_backup_key().await?;
     // A node that is cut off reaches no current member, so every endpoint is asked for one first.
     let request = |only_without_problem| TakeBackupRequest { to_bucket, only_without_problem };
     let mut replies = match api.take_backup(WHAT, request(true)).await {

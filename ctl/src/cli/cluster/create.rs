@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use muster_config::{BUNDLED, SecretText};
+use muster_config::{BUNDLED, Heirs};
 use muster_messages::hello::NodeRole;
-use muster_pki::encryption_key::EncryptionKey;
 use muster_types::error::chain;
 use muster_types::text::counted;
 use muster_types::{DEFAULT_PORT, NodeName, Role};
@@ -21,7 +20,10 @@ use super::run::{healthy_timeout, run_until_healthy};
 use crate::cli::context::report_context_switch;
 use crate::cli::failure::CommandFailure;
 use crate::cli::first_settings::FirstSettingsOptions;
-use crate::cli::init::{InitError, NewCluster};
+use crate::cli::init::{
+    DEFAULT_FOUNDERS, FromBackupOptions, InitError, LostCluster, NewCluster, RebuildView, free_name,
+};
+use crate::cli::kubeconfig::KubeconfigError;
 use crate::cli::os::{add_encryption, find_image, write_disk};
 use crate::cli::{kubeconfig, parse};
 use crate::client::{ApiClient, CALL_TIMEOUT};
@@ -35,6 +37,9 @@ use crate::local::{
 };
 use crate::output::{Printer, Render, print_notice};
 
+const DEFAULT_NAME: &str = "demo";
+const MAX_WORKERS: u8 = 100;
+
 /// Start a cluster on this machine and wait until it is healthy
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of the command line")]
@@ -42,20 +47,18 @@ pub(crate) struct Create {
     /// What runs the nodes [default: process; docker if only the node image can give them Kubernetes]
     #[arg(long, value_enum)]
     provider: Option<ProviderName>,
-    /// Number of control-plane nodes: 1, 3, 5 or 7
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse::founders,
-        allow_negative_numbers = true)]
-    control_planes: u8,
-    /// Number of workers
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = workers,
-        allow_negative_numbers = true)]
-    workers: u8,
+    /// Number of control-plane nodes: 1, 3, 5 or 7 [default: 3, or as in the backup]
+    #[arg(long, value_name = "N", value_parser = parse::founders, allow_negative_numbers = true)]
+    control_planes: Option<u8>,
+    /// Number of workers [default: 1, or as in the backup]
+    #[arg(long, value_name = "N", value_parser = workers, allow_negative_numbers = true)]
+    workers: Option<u8>,
     /// Name the machines node-1 and so on, and let the cluster choose their roles
     #[arg(long)]
     identical: bool,
-    /// Name of the cluster and of its context
-    #[arg(long, value_name = "NAME", default_value = "demo", value_parser = parse::cluster_name)]
-    name: NodeName,
+    /// Name of the cluster and of its context [default: demo, or that of the backup]
+    #[arg(long, value_name = "NAME", value_parser = parse::cluster_name)]
+    name: Option<NodeName>,
     /// Directory for all files of the nodes [default: muster/clusters/NAME in the user's state
     /// directory]
     #[arg(long, value_name = "DIR", value_parser = parse::path)]
@@ -85,6 +88,11 @@ pub(crate) struct Create {
     secure: bool,
     #[command(flatten)]
     settings: FirstSettingsOptions,
+    #[command(flatten)]
+    backup: FromBackupOptions,
+    /// The addresses of the lost cluster, which its kubeconfigs and contexts name.
+    #[arg(skip)]
+    former_block: Option<AddressBlock>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -108,7 +116,7 @@ fn memory(text: &str) -> Result<u32, String> {
 }
 
 fn workers(text: &str) -> Result<u8, String> {
-    let number = parse::number(text, 0..=100, 1)?;
+    let number = parse::number(text, 0..=MAX_WORKERS.into(), 1)?;
     u8::try_from(number).map_err(|error| error.to_string())
 }
 
@@ -120,11 +128,16 @@ impl Create {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         self.check_options()?;
-        self.look_for_kubernetes();
+        let lost = self.backup.open(out).await?;
+        if let Some(lost) = &lost {
+            self.take_defaults(lost, store);
+        } else {
+            self.look_for_kubernetes();
+        }
         let directory = self.unused_directory(store)?;
         let is_qemu = self.provider() == ProviderName::Qemu;
         let sources = is_qemu.then(|| self.find_vm_sources(&directory)).transpose()?;
-        let (mut cluster, node_file) = self.write(store, directory)?;
+        let (mut cluster, node_file, rebuild) = self.write(store, directory, lost.as_ref())?;
         let name = cluster.record.name.clone();
         if let Some(Err(error)) = sources.map(|sources| sources.write_vms(&cluster, &node_file)) {
             remove_cluster(&cluster, store).await?;
@@ -156,7 +169,8 @@ impl Create {
         let LocalCluster { directory, record, .. } = cluster;
         let has_kubernetes = record.has_kubernetes();
         let ClusterRecord { block, nodes, kubeconfig, .. } = record;
-        let kubeconfig = kubeconfig.map(|added| added.file);
+        // Kubernetes has no authority before the restore.
+        let kubeconfig = kubeconfig.map(|added| added.file).filter(|_| rebuild.is_none());
         if let Some(file) = &kubeconfig {
             let context = store.open(Some(&name))?;
             let mut api = ApiClient::new(context, Vec::new(), Vec::new(), CALL_TIMEOUT);
@@ -164,7 +178,53 @@ impl Create {
                 return Err(LocalError::NoKubeconfig { name, reason: chain(&error) }.into());
             }
         }
-        Ok(out.show(&Created { name, directory, block, nodes, kubeconfig, has_kubernetes })?)
+        let created =
+            Created { name, directory, block, nodes, kubeconfig, rebuild, has_kubernetes };
+        Ok(out.show(&created)?)
+    }
+
+    fn name(&self) -> &str {
+        self.name.as_ref().map_or(DEFAULT_NAME, NodeName::as_str)
+    }
+
+    /// Returns the numbers of control-plane nodes and of workers.
+    fn size(&self) -> (u8, u8) {
+        (self.control_planes.unwrap_or(DEFAULT_FOUNDERS), self.workers.unwrap_or(1))
+    }
+
+    /// Makes the cluster like the lost one, as far as no option decides.
+    fn take_defaults(&mut self, lost: &LostCluster, store: &ContextStore) {
+        self.control_planes.get_or_insert_with(|| lost.founders());
+        let workers = u8::try_from(lost.workers()).unwrap_or(MAX_WORKERS);
+        self.workers.get_or_insert(workers.min(MAX_WORKERS));
+        self.former_block = lost.local_block();
+        self.no_kubernetes |= !lost.has_kubernetes() && self.kubernetes.is_none();
+        self.look_for_kubernetes();
+        let (provider, was_local) = (self.provider(), self.former_block.is_some());
+        self.identical |=
+            was_local && provider == ProviderName::Process && lost.has_only_names(&["node-"]);
+        self.secure |= was_local && provider == ProviderName::Qemu && lost.is_encrypted();
+        if lost.is_encrypted() && !self.secure {
+            print_notice(
+                "the lost cluster had encrypted disks, and this one has none: that needs --provider qemu --secure",
+            );
+        }
+        // The cluster gets that name too: it names the entries in a kubeconfig, and those of the lost one must stay.
+        let wanted = self.name.take().unwrap_or_else(|| lost.name.clone());
+        let is_in_kubeconfig = |name: &str| {
+            matches!(kubeconfig::plan_local(name), Err(KubeconfigError::NameInUse { .. }))
+        };
+        let name = free_name(wanted.as_str(), |name| {
+            store.unused_directory(name).is_err()
+                || self.dir.is_none() && default_directory(name).is_ok_and(|it| has_entries(&it))
+                || provider == ProviderName::Docker && is_in_kubeconfig(name)
+        });
+        if name != wanted.as_str() {
+            print_notice(&format!(
+                "the name {wanted} is taken, so the new cluster is called {name}"
+            ));
+        }
+        self.name = Some(name.parse().expect("a name with a number is a name"));
     }
 
     fn provider(&self) -> ProviderName {
@@ -213,7 +273,7 @@ impl Create {
 
     /// Returns the directory for the cluster. Fails if it or the name is in use.
     fn unused_directory(&self, store: &ContextStore) -> Result<PathBuf, LocalError> {
-        let name = self.name.as_str();
+        let name = self.name();
         let directory = match self.dir.clone() {
             Some(dir) => absolute(dir)?,
             None => default_directory(name)?,
@@ -224,7 +284,7 @@ impl Create {
             let (running, stopped) = LocalCluster::open(existing)?.running()?;
             return Err(LocalError::Exists { name: name.to_owned(), running, stopped });
         }
-        if directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        if has_entries(&directory) {
             return Err(LocalError::DirectoryNotEmpty(directory));
         }
         Ok(directory)
@@ -252,8 +312,9 @@ impl Create {
         &self,
         store: &ContextStore,
         directory: PathBuf,
-    ) -> Result<(LocalCluster, Zeroizing<String>), LocalError> {
-        let context = store.unused_directory(self.name.as_str())?;
+        lost: Option<&LostCluster>,
+    ) -> Result<(LocalCluster, Zeroizing<String>, Option<RebuildView>), LocalError> {
+        let context = store.unused_directory(self.name())?;
         let (mut record, mut plan) = match self.provider() {
             ProviderName::Process => self.plan_processes(store, &directory)?,
             ProviderName::Docker => self.plan_containers(store)?,
@@ -264,6 +325,11 @@ impl Create {
                 format!("node-{number}").parse().expect("a prefix and a number are a node name");
         }
         plan.settings = self.settings.read(record.has_kubernetes()).map_err(InitError::from)?;
+        let rebuild = lost.map(|lost| {
+            let mut view = lost.bequeath(&mut plan, Heirs::OtherKind);
+            view.notes.extend(plan.trust_releases_of(lost));
+            view
+        });
         let (endpoints, node_directories) = match record.provider() {
             Provider::Process | Provider::Qemu(_) => {
                 (plan.template.static_peers.clone(), record.nodes.as_slice())
@@ -280,7 +346,9 @@ impl Create {
             (ClusterRecord::path(&directory), record.compose(&directory)?.into()),
         ];
         all.extend(key);
-        all.extend(plan.context(&context, &endpoints, Some(directory.clone()), None)?);
+        all.extend(plan.key_files(&directory));
+        let local = Some(directory.clone());
+        all.extend(plan.context((&context, &directory), &endpoints, local, None)?);
 
         store.pin_current()?;
         files::create_private_directory(&directory)?;
@@ -292,7 +360,7 @@ impl Create {
             all.iter().map(|(path, text)| (path.clone(), text.as_bytes())).collect();
         files::create_all(&borrowed)?;
         plan.settings.write(&context.join(FIRST_SETTINGS))?;
-        Ok((LocalCluster::new(directory, record), node_file))
+        Ok((LocalCluster::new(directory, record), node_file, rebuild))
     }
 
     fn plan_processes(
@@ -300,7 +368,7 @@ impl Create {
         store: &ContextStore,
         directory: &Path,
     ) -> Result<(ClusterRecord, NewCluster), LocalError> {
-        let Self { control_planes, workers, .. } = *self;
+        let (control_planes, workers) = self.size();
         let programs = NodePrograms::find()?;
         let etcd = self.etcd.clone().map(absolute).transpose()?;
         let machines = self.kubernetes.clone().map(absolute).transpose()?;
@@ -309,12 +377,17 @@ impl Create {
         let block = if let Some(machines) = &machines {
             let needed = [Some(programs.musterd()), etcd.as_deref()];
             machines.check_host(directory, &needed.into_iter().flatten().collect::<Vec<_>>())?;
-            find_bridge_block(store)?
+            find_bridge_block(store, self.former_block)?
+        } else if let Some(block) = self.former_block
+            && block.is_free_loopback(control_planes, workers)
+            && find::records(store)?.iter().all(|stopped| stopped.block != block.to_string())
+        {
+            block
         } else {
             AddressBlock::find_loopback(control_planes, workers, rand::random)?
         };
         let nodes = plan_nodes(block, control_planes, workers);
-        let record = ClusterRecord::new(self.name.as_str(), block, nodes, machines);
+        let record = ClusterRecord::new(self.name(), block, nodes, machines);
         let binaries = record.kubernetes.as_ref().map(|_| PROGRAMS_DIR);
         let mut plan = plan_cluster(&record, control_planes, binaries);
         plan.template.etcd_binary = etcd;
@@ -329,13 +402,15 @@ impl Create {
         &self,
         store: &ContextStore,
     ) -> Result<(ClusterRecord, NewCluster), LocalError> {
-        let cluster = self.name.as_str();
+        let cluster = self.name();
         let engine = DockerEngine::find()?;
         let kubeconfig = kubeconfig::plan_local(cluster)?;
         let taken = find::records(store)?.into_iter().map(|record| record.block);
         // The routes need `ip`, which a user of Docker need not have.
-        let block = find_block(routes().unwrap_or_default(), taken.chain(docker_subnets()?))?;
-        let nodes = plan_nodes(block, self.control_planes, self.workers);
+        let (routes, taken) = (routes().unwrap_or_default(), taken.chain(docker_subnets()?));
+        let block = find_block(routes, taken, self.former_block)?;
+        let (control_planes, workers) = self.size();
+        let nodes = plan_nodes(block, control_planes, workers);
         let options = DockerOptions {
             cluster,
             image: self.image.as_deref(),
@@ -344,7 +419,7 @@ impl Create {
         };
         let docker = DockerRecord::plan(&engine, &options)?;
         let record = ClusterRecord::new(cluster, block, nodes, None).in_docker(docker, kubeconfig);
-        let plan = plan_cluster(&record, self.control_planes, Some(BUNDLED));
+        let plan = plan_cluster(&record, control_planes, Some(BUNDLED));
         Ok((record, plan))
     }
 
@@ -353,11 +428,12 @@ impl Create {
         store: &ContextStore,
         directory: &Path,
     ) -> Result<(ClusterRecord, NewCluster), LocalError> {
-        let block = find_bridge_block(store)?;
-        let nodes = plan_nodes(block, self.control_planes, self.workers);
+        let block = find_bridge_block(store, self.former_block)?;
+        let (control_planes, workers) = self.size();
+        let nodes = plan_nodes(block, control_planes, workers);
         let qemu = QemuRecord::new(!self.no_kubernetes, self.memory);
-        let record = ClusterRecord::new(self.name.as_str(), block, nodes, None).in_qemu(qemu);
-        let plan = plan_vm_cluster(&record, self.control_planes, directory);
+        let record = ClusterRecord::new(self.name(), block, nodes, None).in_qemu(qemu);
+        let plan = plan_vm_cluster(&record, control_planes, directory);
         Ok((record, plan))
     }
 }
@@ -389,9 +465,13 @@ async fn record_roles(
     Ok(cluster.record.write(&cluster.directory).map_err(LocalError::from)?)
 }
 
-fn find_bridge_block(store: &ContextStore) -> Result<AddressBlock, LocalError> {
+fn find_bridge_block(
+    store: &ContextStore,
+    preferred: Option<AddressBlock>,
+) -> Result<AddressBlock, LocalError> {
     // A cluster that is stopped has no route.
-    Ok(find_block(routes()?, find::records(store)?.into_iter().map(|record| record.block))?)
+    let taken = find::records(store)?.into_iter().map(|record| record.block);
+    Ok(find_block(routes()?, taken, preferred)?)
 }
 
 fn plan_vm_cluster(record: &ClusterRecord, control_planes: u8, directory: &Path) -> NewCluster {
@@ -399,6 +479,10 @@ fn plan_vm_cluster(record: &ClusterRecord, control_planes: u8, directory: &Path)
     let mut plan = plan_cluster(record, control_planes, kubernetes.then_some(BUNDLED));
     plan.patches = record.nodes.iter().map(|node| node.vm(directory).patch(kubernetes)).collect();
     plan
+}
+
+fn has_entries(directory: &Path) -> bool {
+    directory.read_dir().is_ok_and(|mut entries| entries.next().is_some())
 }
 
 fn absolute(path: PathBuf) -> Result<PathBuf, FileError> {
@@ -415,8 +499,7 @@ fn plan_cluster(record: &ClusterRecord, control_planes: u8, binaries: Option<&st
         .filter(|node| node.role == Role::ControlPlane)
         .map(|node| format!("{}:{DEFAULT_PORT}", node.address))
         .collect();
-    let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
-    plan.template.kubernetes = binaries.map(|binaries| (binaries.into(), key()));
+    plan.set_kubernetes(binaries.map(PathBuf::from));
     plan
 }
 
@@ -443,14 +526,23 @@ struct Created {
     /// The file to which the cluster was added.
     #[serde(skip_serializing_if = "Option::is_none")]
     kubeconfig: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rebuild: Option<RebuildView>,
     #[serde(skip)]
     has_kubernetes: bool,
 }
 
 impl Render for Created {
     fn prose(&self) -> String {
-        let Self { name, directory, block, nodes, kubeconfig, has_kubernetes } = self;
+        let Self { name, directory, block, nodes, kubeconfig, rebuild, has_kubernetes } = self;
         let nodes = counted(nodes.len(), "node");
+        if let Some(rebuild) = rebuild {
+            return format!(
+                "The cluster {name} is founded: {nodes} on {block}. Its context is the current one.\n{}\n\n\
+                 Next: musterctl restore",
+                rebuild.lines()
+            );
+        }
         if let Some(file) = kubeconfig {
             return format!(
                 "The cluster {name} is healthy: {nodes} on {block}.\nIts context is the current one, \
@@ -477,7 +569,7 @@ mod tests {
 
     #[test]
     fn each_virtual_machine_finds_its_name_role_and_address_by_its_mac_address() {
-        let block = find_block(Vec::new(), std::iter::empty()).unwrap();
+        let block = find_block(Vec::new(), std::iter::empty(), None).unwrap();
         for kubernetes in [false, true] {
             let record = ClusterRecord::new("demo", block, plan_nodes(block, 7, 100), None);
             let record = record.in_qemu(QemuRecord::new(kubernetes, None));

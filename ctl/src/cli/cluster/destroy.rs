@@ -1,8 +1,11 @@
 //! `cluster destroy`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
+use muster_messages::AuditAction;
+use muster_messages::operator::ListAuditRequest;
 use muster_types::NodeName;
 use serde::Serialize;
 
@@ -11,9 +14,14 @@ use super::find::directory;
 use crate::cli::context::remove_context;
 use crate::cli::failure::CommandFailure;
 use crate::cli::{kubeconfig, parse};
-use crate::context::{ContextError, ContextStore};
+use crate::client::{ApiClient, CallError};
+use crate::context::{BACKUP_KEY, ContextError, ContextStore};
+use crate::files::FileError;
 use crate::local::{ClusterRecordError, LocalCluster};
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, print_notice};
+
+/// Time in which a cluster says whether it has taken backups.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stop the nodes of a local cluster and remove what `cluster create` made, nothing else
 #[derive(Debug, Args)]
@@ -32,6 +40,7 @@ impl Destroy {
         let directory = directory(store, &name)?;
         let (stopped, nodes) = match LocalCluster::open(directory.clone()) {
             Ok(cluster) => {
+                Box::pin(keep_backup_key(&cluster, store)).await?;
                 let stopped = remove_cluster(&cluster, store).await?;
                 (stopped, cluster.count(stopped))
             }
@@ -51,6 +60,37 @@ impl Destroy {
         }
         Ok(out.show(&Destroyed { name, directory, stopped, nodes })?)
     }
+}
+
+/// Gives the key for backups a place beside the directory, unless the cluster is known to have taken none.
+async fn keep_backup_key(cluster: &LocalCluster, store: &ContextStore) -> Result<(), LocalError> {
+    let LocalCluster { directory, record, .. } = cluster;
+    let key = directory.join(BACKUP_KEY);
+    let Ok(context) = store.open(Some(&record.name)) else { return Ok(()) };
+    let has_given_key = context.description.owed_backup_key.is_none() && key.exists();
+    let Some(id) = context.description.cluster_id.filter(|_| has_given_key) else { return Ok(()) };
+    record.check_removable(directory)?;
+    let mut api = ApiClient::new(context, Vec::new(), Vec::new(), ANSWER_TIMEOUT);
+    let runs = cluster.running().is_ok_and(|(running, _)| !running.is_empty());
+    if runs && matches!(has_taken_backups(&mut api).await, Ok(false)) {
+        return Ok(());
+    }
+    let kept = directory.with_file_name(format!("{}-{}.{BACKUP_KEY}", record.name, id.short()));
+    if let Err(error) = std::fs::copy(&key, &kept) {
+        return Err(LocalError::KeyNotKept(key, FileError::Write(kept, error)));
+    }
+    print_notice(&format!("kept the key that opens its backups as {}", kept.display()));
+    Ok(())
+}
+
+async fn has_taken_backups(api: &mut ApiClient) -> Result<bool, CallError> {
+    const WHAT: &str = "ask whether the cluster has taken backups";
+    let entries = api.list_audit(WHAT, ListAuditRequest { limit: 0 }).await?.entries;
+    if entries.iter().any(|entry| entry.action == AuditAction::TakeBackup.as_str()) {
+        return Ok(true);
+    }
+    let nodes = api.status_of_all().await?.nodes;
+    Ok(nodes.into_iter().filter_map(|node| node.snapshots).any(|of| of.last_upload_ms.is_some()))
 }
 
 /// Removes all of a cluster except its context. The record goes last, so that it can be repeated. Returns how many

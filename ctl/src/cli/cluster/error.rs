@@ -53,6 +53,11 @@ pub(crate) enum LocalError {
     Exists { name: String, running: Vec<NodeName>, stopped: Vec<NodeName> },
     #[error("directory {} is not empty\ntry: another --dir", .0.display())]
     DirectoryNotEmpty(PathBuf),
+    #[error(
+        "cannot keep the key that opens the cluster's backups: {}\nnothing was removed\ntry: move {} elsewhere, or delete it",
+        muster_types::error::chain(.1), .0.display()
+    )]
+    KeyNotKept(PathBuf, FileError),
     #[error("no home directory\ntry: --dir DIR")]
     NoHome,
     #[error("context {0} belongs to a cluster that is not local\ntry: another name")]
@@ -130,6 +135,7 @@ impl CommandError for LocalError {
             | Self::Unknown { .. }
             | Self::Exists { .. }
             | Self::DirectoryNotEmpty(_)
+            | Self::KeyNotKept(..)
             | Self::NoHome
             | Self::NoImage(_)
             | Self::NotLocal(_)

@@ -26,8 +26,9 @@ pub(crate) enum ClusterCommand {
         musterctl cluster create --provider docker --image muster-node.tar    then: kubectl get nodes\n  \
         musterctl cluster create --provider qemu --image muster-os-amd64.raw    as root; boots Muster OS\n  \
         musterctl cluster create --control-planes 3 --workers 2\n  \
+        musterctl cluster create --from-backup demo.backup --identity backup.key    then: musterctl restore\n  \
         musterctl cluster create --kubernetes /opt/kubernetes    as root; then: musterctl kubeconfig")]
-    Create(create::Create),
+    Create(Box<create::Create>),
     #[command(after_help = "Examples:\n  musterctl cluster list")]
     List(list::List),
     #[command(after_help = "Examples:\n  musterctl cluster show lab")]
@@ -48,7 +49,7 @@ impl ClusterCommand {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         match self {
-            Self::Create(create) => create.run(store, timeout, out).await,
+            Self::Create(create) => Box::pin(create.run(store, timeout, out)).await,
             Self::List(list) => list.run(store, out),
             Self::Show(show) => show.run(store, out),
             Self::Start(start) => start.run(store, timeout, out).await,

@@ -12,7 +12,7 @@ use super::readiness::{NodeReports, Problem};
 use crate::cli::config::{give_first_settings, has_first_settings, unapplied};
 use crate::cli::failure::summary;
 use crate::cli::health::HealthView;
-use crate::client::{ApiClient, CallError};
+use crate::client::{ApiClient, CallError, UnformedNode};
 use crate::context::ContextStore;
 use crate::local::{ClusterRecord, LocalCluster, LocalClusterNode, Provider, has_kvm};
 use crate::output::{ProgressDisplay, print_notices};
@@ -62,6 +62,17 @@ const CLUSTER: &str = "cluster";
 /// Id of the condition about charts. A cluster is of use without them, and is needed to repair them.
 const CHARTS: &str = "charts";
 
+/// Id of the condition that fails while a cluster waits for its backup.
+const REBUILD: &str = "rebuild";
+
+/// The end of a start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Started {
+    Healthy,
+    /// All nodes have joined. The cluster cannot be healthy before it has its backup.
+    AwaitsRestore,
+}
+
 /// Step of a node about which nothing is known yet.
 const STARTING: &str = "starting";
 
@@ -76,7 +87,7 @@ pub(super) async fn run_until_healthy(
     cluster: &mut LocalCluster,
     (store, timeout): (&ContextStore, Duration),
     started: &mut Vec<NodeName>,
-) -> Result<(), String> {
+) -> Result<Started, String> {
     let mut lines = NodeLines { display: ProgressDisplay::new(), steps: BTreeMap::new() };
     let mut signals = TerminationSignals::install();
     let deadline = Instant::now() + timeout;
@@ -156,7 +167,7 @@ async fn wait(
     has_run: bool,
     (store, deadline): (&ContextStore, Instant),
     lines: &mut NodeLines,
-) -> Result<(), String> {
+) -> Result<Started, String> {
     let record = &cluster.record;
     let context = store.open(Some(&record.name)).map_err(|e| chain(&e))?;
     let pace = Pace::of(record);
@@ -165,7 +176,7 @@ async fn wait(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut unanswered_since, mut answered) = (None, Instant::now());
     let has_settings = has_first_settings(&api);
-    let mut healthy_since = None;
+    let (mut healthy_since, mut outcome) = (None, Started::Healthy);
     loop {
         ticks.tick().await;
         let is_late = Instant::now() > deadline;
@@ -181,7 +192,7 @@ async fn wait(
         if let Some(node) = record.nodes.iter().find(|node| Some(&node.name) == failed) {
             return Err(describe_exit(cluster, node));
         }
-        let problems = match check_cluster(&mut api, record, &exited).await {
+        let problems = match check(&mut api, record, &exited, &mut outcome).await {
             Ok(mut problems) => {
                 if problems.is_empty() {
                     healthy_since.get_or_insert_with(Instant::now);
@@ -197,11 +208,7 @@ async fn wait(
             }
             Err(CallError::NoCluster { nodes, .. }) => {
                 answered = Instant::now();
-                let problems = nodes.into_iter().map(|node| {
-                    let reason = format!("waits for {}", node.waiting_for);
-                    Problem::new(&node.name, "forming the cluster", reason)
-                });
-                let problems: Vec<_> = problems.collect();
+                let problems: Vec<_> = nodes.iter().map(forming).collect();
                 lines.show_problems(record, &problems);
                 problems
             }
@@ -215,16 +222,20 @@ async fn wait(
             }
         };
         if problems.is_empty() {
-            if !has_settings && record.has_kubernetes() {
+            if !has_settings && record.has_kubernetes() && outcome == Started::Healthy {
                 report_failed_settings(&mut api).await;
             }
-            return Ok(());
+            return Ok(outcome);
         }
         if is_late {
             let all: Vec<String> = problems.iter().map(Problem::describe).collect();
             return Err(format!("not healthy in time: {}", all.join("; ")));
         }
     }
+}
+
+fn forming(node: &UnformedNode) -> Problem {
+    Problem::new(&node.name, "forming the cluster", format!("waits for {}", node.waiting_for))
 }
 
 fn describe_exit(cluster: &LocalCluster, node: &LocalClusterNode) -> String {
@@ -274,6 +285,26 @@ async fn exited_member<'a>(
     };
     *unanswered_since = None;
     exited.iter().find(|node| reply.members.iter().any(|member| member.name == node.as_str()))
+}
+
+/// Like [`check_cluster`], but of a cluster that waits for its backup it asks only that all nodes are members.
+async fn check(
+    api: &mut ApiClient,
+    record: &ClusterRecord,
+    exited: &[NodeName],
+    outcome: &mut Started,
+) -> Result<Vec<Problem>, CallError> {
+    let awaits_restore = api.context().description.rebuild.is_some()
+        && api.check_health().await?.checks.iter().any(|it| it.id == REBUILD && !it.passed);
+    if !awaits_restore {
+        *outcome = Started::Healthy;
+        return check_cluster(api, record, exited).await;
+    }
+    *outcome = Started::AwaitsRestore;
+    let members = api.list_members().await?.members;
+    let reports = NodeReports { members, ..NodeReports::default() };
+    let names = record.nodes.iter().map(|node| &node.name);
+    Ok(names.filter_map(|name| reports.problem(name, exited.contains(name))).collect())
 }
 
 /// Checks the cluster once. Returns all reasons why it is not healthy.

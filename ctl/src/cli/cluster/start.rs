@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::error::LocalError;
 use super::find::directory;
-use super::run::{healthy_timeout, run_until_healthy};
+use super::run::{Started, healthy_timeout, run_until_healthy};
 use crate::cli::failure::CommandFailure;
 use crate::cli::parse;
 use crate::context::ContextStore;
@@ -43,17 +43,22 @@ impl Start {
         let mut cluster = LocalCluster::open(directory(store, &name)?)?;
         cluster.check_startable()?;
         let (timeout, mut started) = (healthy_timeout(timeout, &cluster.record), Vec::new());
-        if let Err(why) = run_until_healthy(&mut cluster, (store, timeout), &mut started).await {
-            cluster.stop(&started).await?;
-            return Err(LocalError::not_healthy(&cluster, why));
-        }
+        let awaits_restore =
+            match run_until_healthy(&mut cluster, (store, timeout), &mut started).await {
+                Ok(outcome) => outcome == Started::AwaitsRestore,
+                Err(why) => {
+                    cluster.stop(&started).await?;
+                    return Err(LocalError::not_healthy(&cluster, why));
+                }
+            };
         for node in cluster.running()?.1 {
             let log = cluster.describe_log(node.as_str());
             print_notice(&format!("{node} is no member of the cluster, and has exited; see {log}"));
             started.retain(|other| *other != node);
         }
         let nodes = cluster.record.nodes.len();
-        Ok(StartView { name, directory: cluster.directory, nodes, started: started.len() })
+        let (directory, started) = (cluster.directory, started.len());
+        Ok(StartView { name, directory, nodes, started, awaits_restore })
     }
 }
 
@@ -63,14 +68,18 @@ struct StartView {
     directory: PathBuf,
     nodes: usize,
     started: usize,
+    #[serde(rename = "awaitsRestore", skip_serializing_if = "std::ops::Not::not")]
+    awaits_restore: bool,
 }
 
 impl Render for StartView {
     fn prose(&self) -> String {
         let Self { name, nodes, started, .. } = self;
-        format!(
-            "The cluster {name} is healthy. {started} of {} had to be started.",
-            counted(nodes, "node")
-        )
+        let started = format!("{started} of {} had to be started.", counted(nodes, "node"));
+        if self.awaits_restore {
+            let next = format!("Next: musterctl restore --context {name}");
+            return format!("The cluster {name} waits for its backup. {started}\n\n{next}");
+        }
+        format!("The cluster {name} is healthy. {started}")
     }
 }

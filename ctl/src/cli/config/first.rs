@@ -62,6 +62,8 @@ async fn apply(
     files: &muster_types::ConfigFiles,
 ) -> Result<(), CommandFailure> {
     const MESSAGE: &str = "the first settings";
+    // A bucket needs it.
+    api.deliver_backup_key().await?;
     let current = fetch(api, "read the configuration", 0, Secrets::Redacted)
         .await
         .map_err(ApplyError::from)?;

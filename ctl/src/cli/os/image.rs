@@ -107,6 +107,11 @@ pub(super) fn read_node_file(
     Ok((text, document))
 }
 
+fn is_rebuild(document: &ConfigDocument) -> bool {
+    let name = document.hostname().unwrap_or_else(|| hardware_name(&[]));
+    document.effective(&name).is_ok_and(|config| config.cluster.rebuild_of.is_some())
+}
+
 impl Image {
     /// With a configuration it needs no context.
     pub(super) async fn run(
@@ -179,6 +184,7 @@ impl Image {
             (None, _) if seed.image_key.is_some() => Secrets::ImageKey,
             (None, _) => Secrets::None,
             (Some(_), true) => Secrets::WorkerToken,
+            (Some((_, document)), false) if is_rebuild(document) => Secrets::AllOfRebuild,
             (Some(_), false) => Secrets::All,
         };
         Ok(out.show(&Written { file: self.file, from, secrets, platform, rescue: None })?)
@@ -193,6 +199,8 @@ enum Secrets {
     ImageKey,
     WorkerToken,
     All,
+    #[serde(rename = "all")]
+    AllOfRebuild,
 }
 
 #[derive(Debug, Serialize)]
@@ -232,6 +240,10 @@ impl Render for Written {
             Secrets::All => {
                 "Warning: it holds the token and every other secret of node.yaml. Whoever has it can be a founder, \
                  and later join as a worker.\n\nNext: boot the machines, then musterctl kubeconfig"
+            }
+            Secrets::AllOfRebuild => {
+                "Warning: it holds the token. Whoever has it can be a founder, and later join as a worker.\n\n\
+                 Next: boot the machines, then musterctl restore"
             }
         };
         format!("Wrote {}. {rest}", self.file.display())

@@ -186,7 +186,8 @@ mod tests {
     fn a_worker_gets_the_endpoints_and_settings_but_no_secret_of_the_founders() {
         let key = EncryptionKey::generate().expose().to_string();
         let mut cluster = NewCluster::new("prod", 3, "admin");
-        cluster.template.kubernetes = Some(("/opt/k8s".into(), SecretText::new(key.clone())));
+        cluster.template.kubernetes = Some("/opt/k8s".into());
+        cluster.template.encryption_key = Some(SecretText::new(key.clone()));
         let name = "worker-1".parse().unwrap();
         let read = |text: &str| ConfigDocument::parse_without_token(text)?.effective(&name);
         let mut model = read(&cluster.document().unwrap()).unwrap();

@@ -21,14 +21,17 @@ impl OperatorContext {
     ) -> Result<wire::VersionReply, Status> {
         let release = self.own_release().await.unwrap_or_default();
         let node = self.operations.name(&self.group.me());
-        let feature_levels = Some(feature_levels(&self.group.state()));
+        let state = self.group.state();
+        let feature_levels = Some(feature_levels(&state));
         Ok(wire::VersionReply {
             version: VERSION.to_owned(),
             build: crate::process::version::build().to_owned(),
             node,
             release,
             feature_levels,
-            machine_authorities: self.group.state().machine_authorities(),
+            machine_authorities: state.machine_authorities(),
+            cluster_id: state.birth().map_or_default(|birth| birth.cluster_id.to_string()),
+            cluster_name: state.birth().map_or_default(|birth| birth.cluster_name.clone()),
         })
     }
 

@@ -19,7 +19,7 @@ use super::talos::finding::Finding;
 use super::talos::layer::Layer;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::first_settings::FirstSettings;
-use crate::cli::init::{InitOptions, InitView};
+use crate::cli::init::{InitOptions, InitView, KEEP_BACKUP_KEY};
 use crate::cli::parse;
 use crate::cli::secret_sources::SecretSources;
 use crate::clock;
@@ -149,7 +149,8 @@ impl Render for Imported {
             (self.fields.len(), self.fields.iter().filter(|one| one.is_loss()).count());
         format!(
             "{lost} of {all} fields could not be converted; the table begins with them.\n\
-             Wrote a new cluster to {directory}; {founders} of its control-plane nodes will be its founders.\n\nNext:\n  \
+             Wrote a new cluster to {directory}; {founders} of its control-plane nodes will be its founders.\n\
+             {KEEP_BACKUP_KEY}\n\nNext:\n  \
              1. copy node.yaml to the control-plane machines and worker.yaml to the others, each as\n     \
              /etc/muster/node.yaml (mode 0600); give them their host names, and start musterd\n  \
              2. musterctl health --wait -e ADDRESS\n  \
