@@ -89,9 +89,10 @@ impl CertificateController {
         }
     }
 
-    /// `issued_under` has the authorities that were trusted when the last one was issued.
+    /// `issued_under` has the authorities that were trusted when the last one was issued, and its cross certificates: a
+    /// rebuild changes only those.
     fn renew_operator_api(&self, state: &ClusterState, issued_under: &mut Vec<Vec<u8>>) {
-        let trusted = state.machine_authorities();
+        let trusted = [&state.machine_authorities(), state.cross_certificates()].concat();
         let now = clock::now();
         let is_due = self.operator_api.borrow().as_ref().is_none_or(|present| present.is_due(now));
         if (is_due || *issued_under != trusted)
