@@ -74,6 +74,10 @@ fn outcome(
         Some(ServiceStatus::Ready) => {
             return Some(Ok("the node has joined and is ready".to_owned()));
         }
+        // It cannot become ready before that command, which the same script may run next.
+        Some(status) if status.awaits_restore() => {
+            return Some(Ok("the node has joined, and waits for the backup".to_owned()));
+        }
         // A member that has just started accepts no token, so a rejection gets the same time.
         Some(ServiceStatus::Outside(_) | ServiceStatus::Rejected(_)) => OUTSIDE_TIMEOUT,
         Some(ServiceStatus::Joined(_)) | None => MEMBER_TIMEOUT,
@@ -102,6 +106,15 @@ mod tests {
         let failed = outcome(Some(&rejected), OUTSIDE_TIMEOUT, None);
         assert!(matches!(failed, Some(Err(FatalError::Machine(_)))), "{failed:?}");
         outcome(None, MEMBER_TIMEOUT, None).unwrap().unwrap_err();
+    }
+
+    #[test]
+    fn a_node_that_waits_for_its_backup_is_not_waited_for() {
+        let waiting =
+            ServiceStatus::Joined(format!("Kubernetes: {}", muster_state::AWAITS_RESTORE));
+        for wait in [None, Some(MEMBER_TIMEOUT)] {
+            outcome(Some(&waiting), Duration::ZERO, wait).unwrap().unwrap();
+        }
     }
 
     #[test]

@@ -104,7 +104,16 @@ pub fn install(
     if let Some(path) = source.as_ref().filter(|_| config.role == Role::Worker) {
         say(&scrub_source(path, checked.state_dir()));
     }
-    followed
+    followed.map(|line| with_next_step(line, config, is_member))
+}
+
+fn with_next_step(line: String, config: &NodeConfig, was_member: bool) -> String {
+    if was_member || config.cluster.rebuild_of.is_none() {
+        return line;
+    }
+    format!(
+        "{line}\nunless the cluster has its backup already: install the other machines, then `musterctl restore`"
+    )
 }
 
 /// Deletes the secrets from the file that a worker was installed with. Returns the line for the operator.

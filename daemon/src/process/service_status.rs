@@ -46,6 +46,11 @@ impl ServiceStatus {
         notify(&format!("STATUS={self}")).is_ok()
     }
 
+    /// Returns true for a member whose Kubernetes waits for `musterctl restore`. systemd passes on only this line.
+    pub(crate) fn awaits_restore(&self) -> bool {
+        matches!(self, Self::Joined(condition) if condition.contains(muster_state::AWAITS_RESTORE))
+    }
+
     pub(crate) fn read(line: &str) -> Option<Self> {
         let after = |prefix| line.strip_prefix(prefix).map(str::to_owned);
         let waiting = after(JOINED).map(Self::Joined).or_else(|| after(OUTSIDE).map(Self::Outside));
