@@ -1,6 +1,7 @@
 //! `restore`: gives a new cluster the backup of a lost one. Each step may be repeated, so the same command continues
 //! after any interruption.
 
+mod applied;
 mod view;
 
 use std::io::Read as _;
@@ -51,7 +52,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "KEY", value_parser = parse::path)]
     identity: Option<PathBuf>,
     /// Whether the machines follow the restored MusterConfig object [default: ask; with --yes, wait]
-    #[arg(long, value_enum, value_name = "CHOICE")]
+    #[arg(long, value_enum, value_name = "CHOICE", conflicts_with = "no_start")]
     gitops: Option<GitOpsChoice>,
     /// Restore everything, but start no Kubernetes; another `restore` starts it
     #[arg(long)]
@@ -85,8 +86,6 @@ enum RestoreError {
          try: switch those machines off; if a control-plane node has survived, `musterctl recover` loses less"
     )]
     OldMachines(String),
-    #[error("cannot look for the old machines: {0}")]
-    Search(String),
     #[error("the cluster is rebuilt, but {0}\ntry: musterctl kubernetes status")]
     Unready(String),
 }
@@ -95,7 +94,7 @@ impl CommandError for RestoreError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::NoBackup(_) => ExitCode::Usage,
-            Self::OldMachines(_) | Self::Search(_) => ExitCode::Failed,
+            Self::OldMachines(_) => ExitCode::Failed,
             Self::Unready(_) => ExitCode::NotReady,
         }
     }
@@ -138,6 +137,9 @@ impl Restore {
             unready = restored_nodes::wait(api, timeout.unwrap_or(NODES_WAIT), &mut display).await;
             display.finish();
         }
+        if is_started && unready.is_none() && plan.stage() != RebuildStage::Finished {
+            Box::pin(super::rollout::reboot_outdated(api, timeout.unwrap_or(NODES_WAIT))).await?;
+        }
         out.show_before_verdict(&RestoredView { plan: view, is_started, continues_gitops })?;
         unready.map_or(Ok(()), |what| Err(RestoreError::Unready(what).into()))
     }
@@ -155,7 +157,8 @@ impl Restore {
     }
 
     fn continues_gitops(&self) -> bool {
-        let question = "The old cluster followed its MusterConfig object, whose writers are root on every machine.                         Continue with that?";
+        let question = "The old cluster followed its MusterConfig object, whose writers are root on every machine. \
+                        Continue with that?";
         let ask = || -> Result<(), ConfirmError> { confirm(false, "", question) };
         self.gitops.map_or_else(|| !self.yes && ask().is_ok(), |it| it == GitOpsChoice::Continue)
     }
@@ -178,6 +181,7 @@ impl Restore {
         }
         let begin = wire::BeginRebuildRequest { backup: Some(request) };
         api.begin_rebuild("restore the keys and the configuration", begin).await?;
+        Box::pin(applied::wait(api, timeout.unwrap_or(NODES_WAIT))).await?;
         if plan.stage() != RebuildStage::Restored {
             Box::pin(restore_for_rebuild(api, (etcd, Path::new(location)), timeout)).await?;
         }
@@ -204,13 +208,22 @@ async fn plan(
     api: &mut ApiClient,
     request: &wire::PlanRebuildRequest,
 ) -> Result<wire::PlanRebuildReply, CommandFailure> {
-    let members = request.description.as_ref().map_or(&[][..], |it| &it.members);
+    let description = request.description.as_ref();
+    let cluster_id = description.map_or_default(|it| it.cluster_id.clone());
+    let only_id = Some(wire::BackupDescription { cluster_id, ..Default::default() });
+    // The context may be that of another cluster, which must not get the keys.
+    let without_keys = wire::PlanRebuildRequest { description: only_id, ..request.clone() };
+    api.plan_rebuild("plan the rebuild", without_keys).await?;
+    let members = description.map_or(&[][..], |it| &it.members);
     let (plan, seen) = tokio::join!(
         api.plan_rebuild("plan the rebuild", request.clone()),
         former_members::answering(members)
     );
     let plan = plan?;
-    let mut answering = seen.map_err(|error| RestoreError::Search(chain(&error)))?;
+    let mut answering = seen.unwrap_or_else(|error| {
+        print_notice(&format!("only a node has looked for the old machines: {}", chain(&error)));
+        Vec::new()
+    });
     answering.extend(plan.answering.iter().cloned());
     answering.sort();
     answering.dedup();

@@ -1,5 +1,6 @@
 //! `rollout`: what the cluster does to one node after the other. `restart` starts one.
 
+mod boot_settings;
 mod can_go;
 mod changes;
 pub(crate) mod components;
@@ -23,6 +24,7 @@ use super::{candidates, parse};
 use crate::client::ApiClient;
 use crate::output::{Printer, print_notice};
 
+pub(crate) use self::boot_settings::reboot_outdated;
 pub(crate) use self::can_go::CanGo;
 pub(crate) use self::power::PowerCommand;
 pub(crate) use self::restart::Restart;

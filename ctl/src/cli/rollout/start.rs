@@ -184,15 +184,31 @@ impl Start {
         allow_outage: bool,
         api: &mut ApiClient,
     ) -> Result<(), CommandFailure> {
+        Self::defaults(allow_outage).send_quietly(Vec::new(), kind, api).await.map(drop)
+    }
+
+    pub(super) fn defaults(allow_outage: bool) -> Self {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]
             start: Start,
         }
-        let start =
-            Self { allow_outage, ..<Line as clap::Parser>::parse_from(["musterctl"]).start };
-        let request = start.request(Vec::new(), kind);
-        send(request, api).await.map(drop)
+        Self { allow_outage, ..<Line as clap::Parser>::parse_from(["musterctl"]).start }
+    }
+
+    /// Returns these options with at least this time for each node.
+    pub(super) fn with_deadline(self, least: Duration) -> Self {
+        Self { deadline: self.deadline.max(least), ..self }
+    }
+
+    /// Starts a rollout on these nodes; without any, on all. Shows only warnings.
+    pub(super) async fn send_quietly(
+        &self,
+        nodes: Vec<String>,
+        kind: Kind,
+        api: &mut ApiClient,
+    ) -> Result<StartRolloutReply, CommandFailure> {
+        send(self.request(nodes, kind), api).await
     }
 
     /// Returns these options with `--watch`.
@@ -404,7 +420,7 @@ fn stages_left(rollout: Option<&Rollout>) -> u64 {
     }
 }
 
-fn control_plane_names(members: &[Member]) -> Vec<&String> {
+pub(super) fn control_plane_names(members: &[Member]) -> Vec<&String> {
     members
         .iter()
         .filter(|member| member.role() == NodeRole::ControlPlane)

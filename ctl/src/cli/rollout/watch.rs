@@ -136,7 +136,7 @@ fn is_switched_off(rollout: &Rollout, switched_off: &[String]) -> bool {
 }
 
 /// Returns the result of a rollout that is over or paused.
-fn end(rollout: &Rollout, goal: Goal) -> Option<Result<(), RolloutError>> {
+pub(super) fn end(rollout: &Rollout, goal: Goal) -> Option<Result<(), RolloutError>> {
     let is_away = rollout.nodes.iter().any(|node| node.progress() == Progress::Disrupted);
     match rollout.phase() {
         Phase::Unspecified | Phase::Running => return None,
