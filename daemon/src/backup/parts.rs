@@ -11,13 +11,12 @@ use muster_poll::Poller;
 use muster_state::{ClusterState, Member, codec};
 use muster_types::ConfigFiles;
 use muster_types::error::chain;
-use muster_types::kubernetes::API_SERVER;
 use muster_units::releases::ReleaseStore;
-use muster_units::units::UnitName;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::config::agreed;
+use crate::kubernetes::server_version;
 use crate::process::clock::cluster_now;
 use crate::process::version::VERSION;
 use crate::releases::uploads;
@@ -47,8 +46,7 @@ pub(super) async fn gather(
         .ok()
         .and_then(|bytes| muster_config::decode_text(&bytes).ok().map(Zeroizing::new))
         .and_then(|text| muster_config::without_secrets(&text));
-    let api_server = UnitName::new(API_SERVER);
-    let kubernetes = node.status.get(|own| *own.kubernetes.versions.get(&api_server)?);
+    let kubernetes = server_version::of_node(node).await;
     let lacks = || format!("it lacks {}; repeat `musterctl config upload`", missing.join(", "));
     let description = BackupDescription {
         node: node.name.to_string(),

@@ -197,6 +197,7 @@ async fn pass(
     let state = group.catch_up().await?;
     let birth = state.birth().filter(|_| state.config_version() == version);
     let cluster = birth.context("the configuration has changed")?.cluster_id.to_string();
+    let former = state.rebuild().map(|rebuild| rebuild.former.to_string());
     let begun_in = epoch(&state);
     let listed = agreed::of_state(&state).map_err(anyhow::Error::msg)?.manifests();
     let read = |setting: &str| {
@@ -211,7 +212,7 @@ async fn pass(
         biased;
         // A pass that outlasts a restore would take the restored inventory for its own.
         _ = states.wait_for(|now| epoch(now) != begun_in) => bail!("etcd was restored"),
-        result = reconcile(client, (&cluster, &begun_in), manifests, &read) => Ok(result?),
+        result = reconcile(client, (&cluster, former.as_deref(), &begun_in), manifests, &read) => Ok(result?),
     }
 }
 

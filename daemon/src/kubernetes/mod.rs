@@ -10,6 +10,7 @@ pub(crate) mod dns_loops;
 pub(crate) mod failover;
 pub(crate) mod floating;
 mod follower_report;
+mod former_nodes;
 mod images;
 mod kubelet_restart;
 pub mod manifest_files;
@@ -25,6 +26,7 @@ mod registration;
 mod revoked;
 mod saved_spec;
 mod secondary_address;
+pub(crate) mod server_version;
 pub(crate) mod shutdown;
 mod source;
 mod token_refresh;
@@ -100,6 +102,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 pub struct KubernetesController {
     pub me: NodeId,
     pub cluster: ClusterId,
+    /// The cluster was founded to replace a lost one, so this machine may take over a Node.
+    pub is_rebuilt: bool,
     pub file: KubernetesConfig,
     /// Directory of images and logs.
     pub state_dir: PathBuf,
@@ -119,8 +123,8 @@ struct Shared {
     keys: watch::Receiver<Option<NodeKeys>>,
     balancer: ApiServerBalancer,
     nodes: WatchCache<KubernetesNode>,
-    /// This node has run Kubernetes before, and the built-in pod network is not configured in this boot.
-    is_rebooted: bool,
+    /// Its Node may be ready from before, and the built-in pod network is not configured in this boot.
+    awaits_network: bool,
 }
 
 /// Handles of the running API endpoint and DNS.
@@ -134,7 +138,8 @@ impl KubernetesController {
     pub async fn run(self, stop: CancellationToken) {
         let node = Arc::clone(&self.node);
         let (file, config) = (self.file.clone(), self.config.clone());
-        let mut source = SpecSource::new(self.me, node, file, config, &self.node.paths.state_dir);
+        let (ids, node_dir) = ((self.me, self.cluster), &self.node.paths.state_dir);
+        let mut source = SpecSource::new(ids, node, file, config, node_dir);
         // The controllers end when they are dropped: the endpoint and DNS serve while the units stop.
         let (mut supervisors, mut controllers) =
             (CriticalTasks::default(), CriticalTasks::default());
@@ -142,16 +147,17 @@ impl KubernetesController {
         let prepared = stop.run_until_cancelled(waiting).await;
         let Some((host, PodServices { specs: sender, balancer })) = prepared else {
             // A removed node gets no certificates, but the pods of an earlier process may still run.
-            if let Some(spec) = self.spec_without_keys() {
+            if let Some(spec) = self.spec_without_keys(&source) {
                 self.clean_up_if_removed(&self.inspect_host(), &spec).await;
             }
             return;
         };
         let (specs, keys) = (sender.subscribe(), source.keys.subscribe());
-        let is_rebooted = last_network::read(&self.state_dir).is_some_and(|last| last.has_bridge)
-            && !muster_kubernetes::network::is_configured();
+        let had_bridge = last_network::read(&self.state_dir)
+            .map_or(self.is_rebuilt && specs.borrow().network.has_bridge, |last| last.has_bridge);
+        let awaits_network = had_bridge && !muster_kubernetes::network::is_configured();
         let nodes = WatchCache::default();
-        let shared = Shared { host, specs, keys, balancer, nodes, is_rebooted };
+        let shared = Shared { host, specs, keys, balancer, nodes, awaits_network };
         self.record_network(&shared.specs).await;
         let follow = follow_spec(source, sender, self.status.clone(), self.node.orders.clone());
         controllers.spawn("kubernetes-spec", follow);
@@ -210,7 +216,8 @@ impl KubernetesController {
         tasks: &mut CriticalTasks,
     ) -> (KubernetesHost, PodServices) {
         // `prepare` reports a port that is in use.
-        let mut early = self.spec_without_keys().and_then(|spec| self.serve_pods(spec, tasks).ok());
+        let mut early =
+            self.spec_without_keys(source).and_then(|spec| self.serve_pods(spec, tasks).ok());
         let mut delay = FIRST_RETRY_DELAY;
         // It shortens one delay only: an attempt may change the state itself.
         let mut inputs = source.first_inputs().fuse();
@@ -239,11 +246,12 @@ impl KubernetesController {
     }
 
     /// Returns `None` on a node that has not run Kubernetes.
-    fn spec_without_keys(&self) -> Option<NodeSpec> {
+    fn spec_without_keys(&self, source: &SpecSource) -> Option<NodeSpec> {
         let address = self.status.reader().get(|node| node.local_address);
         let (node, network) = (&self.node, last_network::read(&self.state_dir)?);
         let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-        Some(spec_without_keys(node.name.clone(), node.role, address, network))
+        let spec = spec_without_keys(node.name.clone(), node.role, address, network);
+        Some(NodeSpec { cluster: source.required_cluster(), ..spec })
     }
 
     async fn record_network(&self, specs: &SpecReceiver) {
@@ -475,7 +483,7 @@ impl KubernetesController {
                     }
                     after => after,
                 },
-                awaits_network: shared.is_rebooted && name.as_str() == KUBELET,
+                awaits_network: shared.awaits_network && name.as_str() == KUBELET,
                 balancer: shared.balancer.clone(),
                 keys: shared.keys.clone(),
                 orders: self.node.orders.watch(name),
@@ -513,6 +521,7 @@ fn spec_without_keys(
     NodeSpec {
         name,
         role,
+        cluster: None,
         address,
         secondary_address: None,
         network,

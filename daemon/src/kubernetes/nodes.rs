@@ -1,5 +1,5 @@
 //! Keeps the Nodes of Kubernetes as the replicated state has the members: labels, annotations, taints,
-//! cordon and drain in rollouts, and deletion after a removal.
+//! cordon and drain in rollouts, and deletion after a removal or a rebuild.
 //!
 //! Every control-plane node does it. A change applies only to the version of the Node that was read before the
 //! state, so a slow node undoes nothing newer.
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use muster_config::{ClusterConfig, NodeTaint, is_kubernetes_label};
+use muster_kubernetes::api::lost_machines::existed_at;
 use muster_kubernetes::api::node_extras::NodeExtras;
 use muster_kubernetes::api::nodes::{
     CONTROL_PLANE, DesiredNode, KubernetesNode, MEMBER, PATH, shortage,
@@ -29,6 +30,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::former_nodes::{self, is_former};
 use crate::config::agreed;
 use crate::process::clock;
 use crate::raft::RaftGroup;
@@ -163,13 +165,10 @@ fn is_marked_for_removed(state: &ClusterState, node: &Node) -> bool {
 /// Returns true for the Node of a removed member, and false for a later one of that name. The mark needs no clock. The
 /// age finds a Node that 0.2.0 has not marked, or whose kubelet has deleted the mark.
 fn is_of_removed(state: &ClusterState, node: &Node) -> bool {
-    let created = node.metadata.creation_timestamp.parse().map(jiff::Timestamp::as_millisecond);
-    let was_there =
-        |at: UnixMillis| created.as_ref().is_ok_and(|created| *created <= at.as_millis());
     is_marked_for_removed(state, node)
-        || state
-            .removed()
-            .any(|(_, gone)| gone.name.as_str() == node.metadata.name && was_there(gone.removed_at))
+        || state.removed().any(|(_, gone)| {
+            gone.name.as_str() == node.metadata.name && existed_at(&node.metadata, gone.removed_at)
+        })
 }
 
 /// Makes one pass. Returns false if the conditions of a Node may need another one.
@@ -189,29 +188,52 @@ async fn reconcile(
     status.set_has_listed_nodes(true);
     let state = group.catch_up().await?;
     let config = agreed::of_state(&state)?;
+    let mut result = keep_rights(&state, &config, client).await;
+    result = result.and(withdraw_authorities(&state, client).await);
+    if let Err(error) = former_nodes::detach_volumes(&state, client, &nodes).await {
+        nodes.retain(|node| !is_former(&state, node));
+        result = Err(error);
+    }
+    let has_member =
+        |node: &Node| name_of(node).is_some_and(|it| state.member_by_name(&it).is_some());
+    let (lost, nodes): (Vec<_>, _) =
+        nodes.into_iter().partition(|node| is_former(&state, node) && !has_member(node));
+    // The new Nodes come first: a deletion may need a webhook whose pods wait for them.
+    let updated = update(&state, &config, client, status, nodes).await;
+    result.and(former_nodes::delete(client, &lost).await)?;
+    Ok(updated?)
+}
+
+/// Changes each Node as its member needs. Returns like [`reconcile`].
+async fn update(
+    state: &ClusterState,
+    config: &ClusterConfig,
+    client: &mut KubernetesApiClient,
+    status: &StatusWriter,
+    nodes: Vec<Node>,
+) -> Result<bool, ApiError> {
     let was_configured = |label: &str| {
         state
             .revisions()
             .rev()
             .any(|revision| revision.files.values().any(|text| text.contains(label)))
     };
-    let mut result = keep_rights(&state, &config, client).await;
-    result = result.and(withdraw_authorities(&state, client).await);
+    let mut result = Ok(());
     let (holders, drains) =
-        (draining(&state), status.reader().get(|own| own.kubernetes.drains.clone()));
+        (draining(state), status.reader().get(|own| own.kubernetes.drains.clone()));
     let mut is_final = holders.values().all(|holder| drains.get(holder) == Some(&None));
     for node in nodes {
         let Some(name) = name_of(&node) else { continue };
         let change = match state.member_by_name(&name) {
             // Its kubelet may have taken the Node of a removed member, and would not register again.
             Some(member) => DesiredNode {
-                is_inherited: is_marked_for_removed(&state, &node),
-                ..desired(&config, member, holders.contains_key(&name))
+                is_inherited: is_marked_for_removed(state, &node) || is_former(state, &node),
+                ..desired(config, member, holders.contains_key(&name))
             }
             .patch(&node, was_configured)
             .map(|patch| (WriteVerb::Merge, patch)),
             // Any other Node is not Muster's.
-            None => is_of_removed(&state, &node).then(|| {
+            None => is_of_removed(state, &node).then(|| {
                 (
                     WriteVerb::Delete,
                     json!({"preconditions": {"resourceVersion": node.metadata.resource_version}}),
@@ -236,8 +258,7 @@ async fn reconcile(
             Err(error) => result = Err(error),
         }
     }
-    result?;
-    Ok(is_final)
+    result.map(|()| is_final)
 }
 
 /// Removes replaced authorities from those that extension API servers trust. The API server only adds to them.

@@ -1,4 +1,4 @@
-//! The certificates of removed nodes that the API server must deny. Pure.
+//! The certificates that the API server must deny: those of removed nodes, and of the cluster before a rebuild. Pure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use muster_kubernetes::spec::RevokedClient;
 use muster_pki::leaf::{BACKDATE, NODE_LIFETIME};
 use muster_release::version_rules::OLDEST_PEER;
-use muster_state::ClusterState;
 use muster_state::feature_level::REVOCATION;
-use muster_types::UnixMillis;
+use muster_state::{ClusterState, Rebuild};
+use muster_types::{NodeId, UnixMillis};
 
 use crate::pki::kubernetes_keys::{kubelet_user, proxy_user};
 
@@ -29,17 +29,28 @@ pub(super) fn clients(state: &ClusterState, now: UnixMillis) -> Vec<RevokedClien
             users.extend(is_unused.then(|| kubelet_user(&gone.name)));
         }
     }
+    let lost = state.rebuild().into_iter().flat_map(|rebuild| lost_members(rebuild, now));
+    nodes.extend(lost.filter(|node| state.member(node).is_none()).map(RevokedClient::Node));
     users.extend((!nodes.is_empty() && has_ids).then(proxy_user));
     nodes.extend(users.into_iter().map(RevokedClient::UserWithoutNode));
     nodes
 }
 
+/// The time counts from the end of the rebuild, because the lost cluster has issued certificates after its backup.
+fn lost_members(rebuild: &Rebuild, now: UnixMillis) -> impl Iterator<Item = NodeId> {
+    let is_recent =
+        rebuild.finished_at.is_none_or(|at| now.saturating_duration_since(at) < DENIAL_TIME);
+    let backup = rebuild.backup.iter().filter(move |_| is_recent);
+    backup.flat_map(|backup| &backup.members).copied()
+}
+
 #[cfg(test)]
 mod tests {
     use muster_state::command::AdmitMember;
-    use muster_state::fixtures::{TestReplica, admit, id, name, remove, report};
+    use muster_state::fixtures::{START, TestReplica, admit, id, name, remove, report};
     use muster_state::{Command, MemberReport};
     use muster_types::{FeatureLevel, Role};
+    use serde_json::json;
 
     use super::*;
 
@@ -72,5 +83,15 @@ mod tests {
         let state = replaced(6, "0.2.0");
         let count = |after| clients(&state, state.now().saturating_add(after)).len();
         assert_eq!([NODE_LIFETIME, 2 * NODE_LIFETIME].map(count), [3, 0]);
+    }
+
+    #[test]
+    fn the_members_of_a_lost_cluster_are_denied_for_as_long_after_the_rebuild() {
+        let backup = json!({"digest": vec![0; 32], "taken_ms": 0, "members": [id(6)]});
+        let rebuild =
+            json!({"former": id(9), "backup": backup, "begun_index": 1, "finished_ms": START});
+        let rebuild = serde_json::from_value(rebuild).unwrap();
+        let count = |after| lost_members(&rebuild, START.saturating_add(after)).count();
+        assert_eq!([NODE_LIFETIME, 2 * NODE_LIFETIME].map(count), [1, 0]);
     }
 }

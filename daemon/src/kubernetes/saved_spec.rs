@@ -110,6 +110,7 @@ impl SavedSpec {
         let spec = NodeSpec {
             name,
             role: Role::Worker,
+            cluster: None,
             address,
             secondary_address,
             network,

@@ -15,14 +15,14 @@ use muster_messages::node::{JoinKubernetesReply, JoinKubernetesRequest};
 use muster_pki::leaf::KeyPair;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::{EnableKubernetes, KubernetesParameters};
-use muster_state::feature_level::{NETWORK_POLICIES, POD_TUNNEL, REVOCATION};
+use muster_state::feature_level::{BACKUPS, NETWORK_POLICIES, POD_TUNNEL, REVOCATION};
 use muster_state::{ClusterState, Command};
 use muster_transport::endpoint::ClusterTrust;
 use muster_types::error::chain;
 use muster_types::kubernetes::{CONTROLLER_MANAGER, ClusterNetwork};
 use muster_types::pod_network::PodRouting;
 use muster_types::text::sanitize;
-use muster_types::{NodeId, Role};
+use muster_types::{ClusterId, NodeId, Role};
 use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -56,6 +56,9 @@ type Names = (Vec<(SocketAddr, bool)>, Vec<String>, bool);
 #[derive(Debug)]
 pub(super) struct SpecSource {
     me: NodeId,
+    cluster: ClusterId,
+    /// All API servers have the cluster's name. The disk has that too, for a start without the cluster.
+    has_cluster_name: bool,
     node: Arc<LocalNode>,
     file: KubernetesConfig,
     config: ConfigReceiver,
@@ -73,7 +76,7 @@ pub(super) struct SpecSource {
 
 impl SpecSource {
     pub(super) fn new(
-        me: NodeId,
+        (me, cluster): (NodeId, ClusterId),
         node: Arc<LocalNode>,
         file: KubernetesConfig,
         config: ConfigReceiver,
@@ -82,6 +85,8 @@ impl SpecSource {
         let state_dir = StateDir::kubernetes_in(node_dir);
         Self {
             me,
+            cluster,
+            has_cluster_name: last_network::read_cluster(&state_dir) == Some(cluster),
             node,
             file,
             config,
@@ -109,9 +114,33 @@ impl SpecSource {
             Some(address) if current.is_err() && may_fall_back => {
                 let saved = self.saved.clone();
                 let read = spawn_blocking(move || saved.read(address, clock::now())).await;
-                read.ok().flatten().map_or(current, Ok)
+                let cluster = self.required_cluster();
+                read.ok().flatten().map_or(current, |spec| Ok(NodeSpec { cluster, ..spec }))
             }
             _ => current,
+        }
+    }
+
+    /// Returns the cluster whose name an API server must have.
+    pub(super) fn required_cluster(&self) -> Option<ClusterId> {
+        self.has_cluster_name.then_some(self.cluster)
+    }
+
+    /// A `musterd` that supports the level issues the name whatever the level is, so no API server lacks it then.
+    async fn follow_level(&mut self) {
+        let status = &self.node.status;
+        let is_at_level = status.is_worker_at(BACKUPS)
+            || status.group().is_some_and(|group| group.state().feature_level() >= BACKUPS);
+        if !is_at_level || std::mem::replace(&mut self.has_cluster_name, true) {
+            return;
+        }
+        let (dir, cluster) = (self.state_dir.clone(), self.cluster);
+        let written = spawn_blocking(move || last_network::write_cluster(&dir, cluster)).await;
+        if let Ok(Err(error)) = written {
+            warn!(
+                error = chain(&error),
+                "cannot record the cluster for Kubernetes; the next start tries again"
+            );
         }
     }
 
@@ -152,6 +181,7 @@ impl SpecSource {
 
     /// Returns the current spec. Renews the certificates if they are due.
     pub(super) async fn current(&mut self) -> Result<NodeSpec, String> {
+        self.follow_level().await;
         let settings = self.settings()?;
         let registry_logins = registries::logins(&settings);
         let KubernetesSettings { flags, cert_sans, pod_network, taints, documents, .. } = settings;
@@ -173,29 +203,9 @@ impl SpecSource {
             |keys: &NodeKeys| keys.leaves.values().any(|(_, leaf)| leaf.is_due(clock::now()));
         let known =
             self.keys.borrow().clone().filter(|keys| names == self.issued_for && !is_due(keys));
-        let NodeKeys { mut network, keys, .. } = if let Some(keys) = known {
-            keys
-        } else {
-            let mut keys = match self.node.role {
-                Role::ControlPlane => self.issue(&names.1).await?,
-                Role::Worker => self.request().await?,
-            };
-            // Gossip has a new address before the registry, and kubelet would keep a certificate without it.
-            let is_left_out = is_claimed(&self.node.trust.borrow(), self.me, address)
-                || names.1.contains(&address.to_string())
-                || address_problem(&keys.network, address).is_some();
-            if !is_left_out && !keys.has_address(address) {
-                return Err(format!(
-                    "the cluster has not recorded this node's address {address} yet"
-                ));
-            }
-            if let Some(old) = self.keys.borrow().as_ref() {
-                keys.keep_kubelet_server(old, clock::now());
-            }
-            info!("new certificates for Kubernetes");
-            self.issued_for = names;
-            self.keys.send_replace(Some(keys.clone()));
-            keys
+        let NodeKeys { mut network, keys, .. } = match known {
+            Some(keys) => keys,
+            None => self.renew(names, address).await?,
         };
         address_problem(&network, address).map_or(Ok(()), Err)?;
         // The level may have risen since the certificates came with the networks.
@@ -209,6 +219,7 @@ impl SpecSource {
         Ok(NodeSpec {
             name: self.node.name.clone(),
             role: self.node.role,
+            cluster: self.required_cluster(),
             address,
             secondary_address: self.secondary_address,
             enforces_policies: network.enforces_policies(settings.network_policy),
@@ -223,6 +234,27 @@ impl SpecSource {
             keys,
             registry_logins,
         })
+    }
+
+    async fn renew(&mut self, names: Names, address: IpAddr) -> Result<NodeKeys, String> {
+        let mut keys = match self.node.role {
+            Role::ControlPlane => self.issue(&names.1).await?,
+            Role::Worker => self.request().await?,
+        };
+        // Gossip has a new address before the registry, and kubelet would keep a certificate without it.
+        let is_left_out = is_claimed(&self.node.trust.borrow(), self.me, address)
+            || names.1.contains(&address.to_string())
+            || address_problem(&keys.network, address).is_some();
+        if !is_left_out && !keys.has_address(address) {
+            return Err(format!("the cluster has not recorded this node's address {address} yet"));
+        }
+        if let Some(old) = self.keys.borrow().as_ref() {
+            keys.keep_kubelet_server(old, clock::now());
+        }
+        info!("new certificates for Kubernetes");
+        self.issued_for = names;
+        self.keys.send_replace(Some(keys.clone()));
+        Ok(keys)
     }
 
     /// Returns the clients that this node's API server must deny.
@@ -413,6 +445,7 @@ fn lacks_versions(state: &ClusterState) -> bool {
 fn can_issue(state: &ClusterState, me: &NodeId) -> bool {
     state.member(me).is_some()
         && state.authorities().is_some()
+        && !state.awaits_restore()
         && (state.kubernetes().is_some() || !lacks_versions(state))
 }
 

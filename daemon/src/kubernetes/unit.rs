@@ -32,8 +32,8 @@ pub(super) struct UnitController {
     pub(super) definition: &'static UnitDefinition,
     /// The condition of its first start on this machine.
     pub(super) after: StartDependency,
-    /// Its first start also waits for the pod network. A kubelet that finds its Node ready from before a boot, and no
-    /// network, reports it as not ready. It corrects that only 10 s later.
+    /// Its first start also waits for the pod network. A kubelet that finds its Node ready from before a boot or a
+    /// rebuild, and no network, reports it as not ready. It corrects that only 10 s later.
     pub(super) awaits_network: bool,
     /// A reason why it must not run. Reads well after "waits for …".
     pub(super) obstacle: watch::Receiver<Option<String>>,

@@ -143,6 +143,7 @@ impl Operations {
 fn known_programs(mut versions: HashMap<String, String>) -> HashMap<String, String> {
     versions.retain(|name, version| {
         (name == muster_types::kubernetes::KUBELET
+            || name == muster_types::kubernetes::API_SERVER
             || muster_release::VERSIONED_PROGRAMS.contains(&name.as_str()))
             && version.len() <= MAX_VERSION
     });

@@ -8,6 +8,7 @@ use muster_kubernetes::api::rbac;
 use muster_kubernetes::preflight::address_problem;
 use muster_kubernetes::spec::{
     API_SERVER_NAME, CONTROLLER_NAME, KeyFile, KubernetesKeyFiles, NODE_GROUP_PREFIX,
+    cluster_api_name,
 };
 use muster_messages::node::JoinKubernetesReply;
 use muster_pki::authority::AuthorityKind;
@@ -144,6 +145,7 @@ impl<'a> KubernetesCertificateIssuer<'a> {
             .map(str::to_owned)
             .to_vec();
         api_names.push(format!("{API_SERVER_NAME}.{}", network.dns_domain));
+        api_names.extend(state.birth().map(|birth| cluster_api_name(birth.cluster_id)));
         api_names.extend([Ipv4Addr::LOCALHOST.to_string(), network.services.host(1).to_string()]);
         api_names.extend_from_slice(cert_sans);
         Ok(Self { state, authorities, parameters, member, api_names, now })
@@ -339,6 +341,19 @@ mod tests {
                 .unwrap();
         let (hosts, lifetime) = (["192.0.2.7".to_owned()], kubelet_server_lifetime(&id(7)));
         assert_eq!(issuer.kubelet_server(), server_with_lifetime(KUBELET, hosts, lifetime));
+    }
+
+    #[test]
+    fn only_the_api_server_has_the_name_of_the_cluster() {
+        let state = with_worker("worker", &["192.0.2.7"]);
+        let name = cluster_api_name(state.birth().unwrap().cluster_id);
+        assert!(name.parse::<NodeName>().is_err(), "a node could have it");
+        let issuer = KubernetesCertificateIssuer::new(&state, &id(1), &[], START.into()).unwrap();
+        for (file, (_, leaf)) in issuer.control_plane().unwrap().leaves {
+            let names = inspect::describe(&leaf.chain[0]).unwrap().alternative_names;
+            let has_it = names.iter().any(|one| one.ends_with(&name));
+            assert_eq!(has_it, file == KeyFile::ApiServer, "{file:?}");
+        }
     }
 
     /// The bug: all kubelets of a cluster restarted 30 days after its start, within seconds of each other.

@@ -11,7 +11,7 @@ use muster_types::kubernetes::{
     CONTAINERD, ClusterNetwork, CommandLineFlags, KUBELET, UnitDescriptor,
 };
 use muster_types::pod_network::PodNetworkSettings;
-use muster_types::{NodeId, NodeName, Role, UnitDocuments};
+use muster_types::{ClusterId, NodeId, NodeName, Role, UnitDocuments};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -21,11 +21,24 @@ use crate::registry_logins::RegistryLogins;
 /// The API endpoint of every node. Talos has the same one, so charts that are set up for it work.
 pub const LOCAL_ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
-/// Name by which `musterd` verifies an API server. No node can have it.
+/// Name that the API servers of every cluster have. No node can have it.
 pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
 
 /// Name in the certificates of the controller manager and of the scheduler.
 pub const CONTROLLER_NAME: &str = "controller.muster.internal";
+
+/// Returns the name that only the API servers of this cluster have. A rebuilt cluster has the CA of the lost one, and may
+/// have its addresses. A label of DNS has no room for the whole id.
+pub fn cluster_api_name(cluster: ClusterId) -> String {
+    format!("{:.32}.cluster.muster.internal", cluster.to_string())
+}
+
+/// A kind of server that `musterd` calls over TLS.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ServerKind {
+    Api,
+    Controller,
+}
 
 /// Beginning of the group that the certificates of a node's kubelet and kube-proxy have. The node's id follows.
 pub const NODE_GROUP_PREFIX: &str = "muster:node:";
@@ -47,6 +60,8 @@ pub type SpecReceiver = watch::Receiver<Arc<NodeSpec>>;
 pub struct NodeSpec {
     pub name: NodeName,
     pub role: Role,
+    /// Its cluster, once all API servers have [`cluster_api_name`]. The node then uses no other server.
+    pub cluster: Option<ClusterId>,
     /// Address of this machine at which other nodes reach it.
     pub address: IpAddr,
     /// Its address of the other family, with dual stack.
@@ -128,6 +143,15 @@ impl NodeSpec {
         let UnitSettings { flags, documents, pod_network, registry_logins } = settings;
         let flags = [(unit, flags)].into();
         Self { flags, pod_network, documents, registry_logins, ..self.clone() }
+    }
+
+    /// Returns the name that the certificate of a server must have.
+    pub(crate) fn name_of(&self, server: ServerKind) -> String {
+        match (server, self.cluster) {
+            (ServerKind::Api, Some(cluster)) => cluster_api_name(cluster),
+            (ServerKind::Api, None) => API_SERVER_NAME.to_owned(),
+            (ServerKind::Controller, _) => CONTROLLER_NAME.to_owned(),
+        }
     }
 
     /// Returns false for the spec of a restarted node that waits for its certificates.
@@ -250,6 +274,7 @@ impl NodeSpec {
         Self {
             name,
             role: Role::ControlPlane,
+            cluster: None,
             address,
             secondary_address: None,
             network,

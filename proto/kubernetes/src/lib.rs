@@ -187,6 +187,8 @@ objects! {
     ExecCredential { status: CredentialStatus }
     CredentialStatus { expiration_timestamp: Option<String> }
     StorageClass { metadata: Metadata, provisioner: String, reclaim_policy: String }
+    VolumeAttachment { metadata: Metadata, spec: AttachmentSpec }
+    AttachmentSpec { node_name: String }
 }
 
 // The objects of charts.

@@ -12,12 +12,14 @@ use muster_messages::operator as wire;
 use muster_messages::operator::kubernetes_node::RollbackTarget;
 use muster_release::Digest;
 use muster_types::Role;
+use muster_types::kubernetes::API_SERVER;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::NodeCalls;
 use crate::disruption::LeftReleases;
 use crate::health::node_status::unit_message;
+use crate::kubernetes::server_version;
 use crate::machine::state_dir::StateDir;
 use crate::status::readiness::unit_reason;
 
@@ -44,13 +46,14 @@ impl NodeCalls {
         vec![format!("cannot ask the API server of {} for removed APIs: {why}", self.node.name)]
     }
 
-    /// Returns the versions of the programs that are no units.
+    /// Returns the versions of the programs that are no units, and that of the API server also before its start.
     async fn program_versions(&self) -> HashMap<String, String> {
         let paths = &self.node.paths;
         let Some(installed) = &paths.kubernetes else { return HashMap::new() };
         let host = KubernetesHost::inspect(installed, &StateDir::kubernetes_in(&paths.state_dir));
-        let versions = program_versions(&host).await.into_iter();
-        versions
+        let (versions, server) =
+            tokio::join!(program_versions(&host), server_version::of_node(&self.node));
+        (versions.into_iter().chain(server.map(|version| (API_SERVER, Some(version)))))
             .map(|(name, version)| (name.to_owned(), version.map_or_default(String::from)))
             .collect()
     }

@@ -2,26 +2,34 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use muster_backup::{BackupContents, is_newer};
-use muster_messages::operator as wire;
+use muster_messages::{OperatorMethod, operator as wire};
 use muster_poll::Poller;
 use muster_state::command::{BackedUpState, BeginRebuild, FinishRebuild, RestoredBackup};
 use muster_state::gitops::ObjectChange;
 use muster_state::{ClusterState, Command, RebuildStage, codec, rotation, view};
 use muster_transport::hello::former_members;
 use muster_types::error::chain;
+use muster_types::kubernetes::{API_SERVER, CONTROLLER_MANAGER, SCHEDULER};
 use muster_types::text::sanitize;
 use muster_types::{ClusterId, ConfigFiles, NodeId, UnixMillis};
 use tonic::Status;
+use tracing::warn;
 
 use super::context::{CallContext, OperatorContext, refusal_status};
 use crate::config::agreed;
 use crate::etcd::live_restore::check::check_readable;
+use crate::kubernetes::server_version;
 use crate::process::clock::cluster_now;
 
 /// Time for which Kubernetes waits for the running members to apply the configuration of the backup.
 const CONFIG_TIME: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Directories in etcd: of the controllers' leases, and of the API servers that the Service `kubernetes` lists.
+const CONTROLLER_LEASES: &str = "/registry/leases/kube-system";
+const SERVER_LEASES: &str = "/registry/masterleases";
 
 /// A backup that the cluster can take.
 struct FitBackup {
@@ -70,11 +78,18 @@ fn check(state: &ClusterState, request: wire::PlanRebuildRequest) -> Result<FitB
 impl OperatorContext {
     pub(super) async fn plan_rebuild(
         &self,
-        _: &CallContext,
+        caller: &CallContext,
         request: wire::PlanRebuildRequest,
     ) -> Result<wire::PlanRebuildReply, Status> {
         let state = self.operations.current().await?;
-        let FitBackup { description, digest, backed_up, has_gitops, .. } = check(&state, request)?;
+        if let Some(only_id) = request.description.as_ref().filter(|it| it.state.is_empty()) {
+            let former = ClusterId::try_from(only_id.cluster_id.as_slice()).map_err(invalid)?;
+            state.check_rebuild(&former, &digest_of(request.sha256)?).map_err(refusal_status)?;
+            return Ok(wire::PlanRebuildReply::default());
+        }
+        let backup = check(&state, request)?;
+        self.check_api_servers(caller, &state, &backup).await?;
+        let FitBackup { description, digest, backed_up, has_gitops, .. } = backup;
         let progress = match state.rebuild_stage(&digest) {
             RebuildStage::Waiting => wire::RebuildStage::Waiting,
             RebuildStage::Begun => wire::RebuildStage::Begun,
@@ -108,8 +123,9 @@ impl OperatorContext {
         request: wire::BeginRebuildRequest,
     ) -> Result<wire::BeginRebuildReply, Status> {
         let state = self.operations.before_change().await?;
-        let FitBackup { description, cluster_id, digest, backed_up, files, .. } =
-            check(&state, request.backup.unwrap_or_default())?;
+        let backup = check(&state, request.backup.unwrap_or_default())?;
+        self.check_api_servers(caller, &state, &backup).await?;
+        let FitBackup { description, cluster_id, digest, backed_up, files, .. } = backup;
         let members = description.members.iter().map(|one| NodeId::try_from(one.id.as_slice()));
         let backup = RestoredBackup {
             digest,
@@ -140,6 +156,12 @@ impl OperatorContext {
         let digest = digest_of(request.sha256)?;
         let state = self.operations.before_change().await?;
         if state.rebuild_stage(&digest) == RebuildStage::Restored {
+            if let Err(error) = self.delete_leases(&state).await {
+                warn!(
+                    error = chain(&*error),
+                    "the leases of the lost machines will expire instead"
+                );
+            }
             // An interrupted attempt may have had the other answer.
             if request.continues_gitops {
                 let resumed = ObjectChange::resumed(&state).record(&state, caller.actor);
@@ -152,6 +174,44 @@ impl OperatorContext {
         let finish = FinishRebuild { digest, by: caller.actor };
         self.operations.propose(Command::FinishRebuild(finish)).await?;
         Ok(wire::FinishRebuildReply {})
+    }
+
+    /// A silent node is left out. At its start it compares its version with that of the others.
+    async fn check_api_servers(
+        &self,
+        caller: &CallContext,
+        state: &ClusterState,
+        backup: &FitBackup,
+    ) -> Result<(), Status> {
+        if !state.awaits_restore() || backup.backed_up.inherited.kubernetes.is_none() {
+            return Ok(());
+        }
+        let request =
+            wire::KubernetesStatusRequest { with_program_versions: true, ..Default::default() };
+        let (method, limit) = (OperatorMethod::KubernetesStatus, caller.node_timeout());
+        let members: Vec<_> = state.members().filter(|member| member.is_control_plane()).collect();
+        let ask = |id| self.operations.call_node_within(caller, id, method, &request, limit);
+        let answers = join_all(members.iter().map(|member| ask(member.id))).await;
+        let written = backup.description.kubernetes_version.parse().ok();
+        for (member, answer) in members.into_iter().zip(answers) {
+            let Ok(wire::KubernetesNode { program_versions, .. }) = answer else { continue };
+            let installed = program_versions.get(API_SERVER).and_then(|text| text.parse().ok());
+            server_version::check_for_backup(member.name.as_str(), installed, written)
+                .map_err(Status::failed_precondition)?;
+        }
+        Ok(())
+    }
+
+    /// Each would count for another 15 s. No unit runs yet, so none has a living holder.
+    async fn delete_leases(&self, state: &ClusterState) -> anyhow::Result<()> {
+        if state.kubernetes().is_none() {
+            return Ok(());
+        }
+        let etcd = self.operations.etcd(state)?;
+        for unit in [CONTROLLER_MANAGER, SCHEDULER] {
+            etcd.delete(format!("{CONTROLLER_LEASES}/{unit}").as_bytes()).await?;
+        }
+        Ok(etcd.delete_directory(SERVER_LEASES).await?)
     }
 
     /// A unit keeps the settings of its first start until a rollout.

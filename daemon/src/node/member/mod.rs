@@ -421,6 +421,7 @@ impl MemberRuntime {
         let controller = KubernetesController {
             me: self.me(),
             cluster,
+            is_rebuilt: self.prepared.config.cluster.rebuild_of.is_some(),
             file,
             state_dir: StateDir::kubernetes_in(self.prepared.state.path()),
             etcd_version: self.prepared.etcd.as_ref().map(|etcd| etcd.version),

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::transport::{PAGE, Patience, Server, Transport};
 use super::untyped::UntypedObject;
-use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
+use crate::spec::{KeyFile, LOCAL_ENDPOINT, ServerKind, SpecReceiver};
 
 /// A call waits this long for a busy server. Its caller reports a longer overload.
 const PATIENCE: Patience = Patience(Duration::from_secs(15));
@@ -118,13 +118,13 @@ impl fmt::Debug for KubernetesApiClient {
 impl KubernetesApiClient {
     /// A client of this node's API endpoint.
     pub fn local(specs: &SpecReceiver, user: KeyFile) -> Self {
-        Self::new(specs, LOCAL_ENDPOINT, Some((API_SERVER_NAME, user)))
+        Self::new(specs, LOCAL_ENDPOINT, Some((ServerKind::Api, user)))
     }
 
     pub(crate) fn new(
         specs: &SpecReceiver,
         address: SocketAddr,
-        tls: Option<(&'static str, KeyFile)>,
+        tls: Option<(ServerKind, KeyFile)>,
     ) -> Self {
         Self { server: Server { address, tls, specs: specs.clone() }, client: None }
     }

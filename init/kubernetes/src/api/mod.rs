@@ -10,6 +10,7 @@ pub mod drain;
 mod drain_plan;
 pub mod exposure;
 pub mod gates;
+pub mod lost_machines;
 pub mod muster_config;
 pub mod node_extras;
 pub mod nodes;
@@ -18,7 +19,7 @@ pub mod rbac;
 pub mod secrets;
 pub(crate) mod selector;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod transport;
 mod untyped;
 pub mod watch;

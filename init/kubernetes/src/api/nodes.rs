@@ -177,7 +177,7 @@ impl CordonOwner {
 pub struct DesiredNode {
     /// The id of its member.
     pub member: String,
-    /// The Node was that of a removed member of the same name, and so was its cordon.
+    /// The Node was that of a removed or lost member of the same name, and so was its cordon.
     pub is_inherited: bool,
     pub labels: BTreeMap<String, String>,
     pub is_tainted: bool,

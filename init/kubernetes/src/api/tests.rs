@@ -22,7 +22,9 @@ use tokio_rustls::server::TlsStream;
 use super::watch::{self, WatchCache, WatchedResource};
 use super::{ApiError, KubernetesApiClient};
 use crate::json::text;
-use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec};
+use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec, ServerKind, cluster_api_name};
+
+pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([3; 32]);
 
 #[derive(Debug, PartialEq)]
 struct Version(String);
@@ -42,17 +44,16 @@ fn object(name: &str, version: u32) -> Value {
 
 /// Makes an authority. Returns the server's side, and the spec of a node that it has certified.
 #[expect(clippy::disallowed_methods, reason = "TLS uses the real clock")]
-fn authority() -> (TlsAcceptor, Arc<NodeSpec>) {
+pub(crate) fn authority() -> (TlsAcceptor, Arc<NodeSpec>) {
     let (now, lifetime) = (SystemTime::now(), Duration::from_hours(1));
-    let ca =
-        Authority::create(AuthorityKind::Kubernetes, "a", &ClusterId::from_bytes([3; 32]), now);
+    let ca = Authority::create(AuthorityKind::Kubernetes, "a", &CLUSTER, now);
     let certify = |profile| {
         let key = KeyPair::generate();
         issue(&ca, &profile, &key.public(), now).unwrap().to_pem() + &key.to_pem()
     };
     let server = certify(CertificateProfile::KubernetesServer {
         common_name: "server".into(),
-        names: vec![API_SERVER_NAME.into()],
+        names: vec![API_SERVER_NAME.into(), cluster_api_name(CLUSTER)],
         addresses: Vec::new(),
         lifetime,
     });
@@ -96,7 +97,7 @@ impl Server {
     async fn start() -> (Self, KubernetesApiClient) {
         let (listener, (tls, spec)) =
             (TcpListener::bind("127.0.0.1:0").await.unwrap(), authority());
-        let (specs, user) = (Sender::new(spec), Some((API_SERVER_NAME, KeyFile::ProxyClient)));
+        let (specs, user) = (Sender::new(spec), Some((ServerKind::Api, KeyFile::ProxyClient)));
         let client =
             KubernetesApiClient::new(&specs.subscribe(), listener.local_addr().unwrap(), user);
         (Self { listener, tls, specs }, client)

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Layer as _, ServiceExt as _, service_fn};
 
-use crate::spec::{KeyFile, KubernetesKeyFiles, NodeSpec, SpecReceiver};
+use crate::spec::{KeyFile, NodeSpec, ServerKind, SpecReceiver};
 
 /// Objects in one page of a list.
 pub(super) const PAGE: u32 = 100;
@@ -47,8 +47,8 @@ pub(super) struct Patience(pub(super) Duration);
 #[derive(Debug, Clone)]
 pub(super) struct Server {
     pub(super) address: SocketAddr,
-    /// The name of the server, and this client's certificate. `None` for plain HTTP.
-    pub(super) tls: Option<(&'static str, KeyFile)>,
+    /// The kind of the server, and this client's certificate. `None` for plain HTTP.
+    pub(super) tls: Option<(ServerKind, KeyFile)>,
     pub(super) specs: SpecReceiver,
 }
 
@@ -64,17 +64,18 @@ impl Server {
         kube::Client::new(service_fn(move |request| Arc::clone(&transport).send(request)), "")
     }
 
-    fn pool(&self, keys: &KubernetesKeyFiles) -> Result<Pool, BoxError> {
+    fn pool(&self, spec: &NodeSpec) -> Result<Pool, BoxError> {
+        let keys = &spec.keys;
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let mut config = kube::Config::new(format!("{scheme}://{}", self.address).parse()?);
         // Without a list, `kube` would trust the system's authorities.
         let roots = config.root_cert.insert(Vec::new());
-        if let Some((name, user)) = self.tls {
+        if let Some((kind, user)) = self.tls {
             for root in CertificateDer::pem_slice_iter(keys.get(KeyFile::Authority).as_bytes()) {
                 roots.push(root?.to_vec());
             }
             let own = keys.get(user).as_bytes();
-            config.tls_server_name = Some(name.to_owned());
+            config.tls_server_name = Some(spec.name_of(kind));
             // The file has both, and `kube` joins the two fields.
             config.auth_info.client_certificate_data = Some(String::new());
             config.auth_info.client_key_data = Some(BASE64.encode(own).into());
@@ -151,10 +152,11 @@ impl Transport {
     fn current_pool(&self) -> Result<Pool, BoxError> {
         let spec = Arc::clone(&self.server.specs.borrow());
         let mut known = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, pool)) = known.as_ref().filter(|(old, _)| old.keys == spec.keys) {
+        let is_same = |old: &NodeSpec| old.keys == spec.keys && old.cluster == spec.cluster;
+        if let Some((_, pool)) = known.as_ref().filter(|(old, _)| is_same(old)) {
             return Ok(pool.clone());
         }
-        let pool = self.server.pool(&spec.keys)?;
+        let pool = self.server.pool(&spec)?;
         *known = Some((spec, pool.clone()));
         Ok(pool)
     }

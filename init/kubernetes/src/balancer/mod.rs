@@ -2,6 +2,7 @@
 //! through.
 
 mod buffer;
+mod name_check;
 mod planned_stop;
 mod servers;
 #[cfg(test)]
@@ -30,7 +31,7 @@ pub(crate) use self::planned_stop::{SHUTDOWN_DELAY, SHUTDOWN_DELAY_FLAG};
 use self::servers::{ProbeSchedule, ServerHealth, Servers};
 use crate::api::{ApiError, KubernetesApiClient};
 use crate::host::failed;
-use crate::spec::{API_SERVER_NAME, KeyFile, LOCAL_ENDPOINT, SpecReceiver};
+use crate::spec::{KeyFile, LOCAL_ENDPOINT, ServerKind, SpecReceiver, cluster_api_name};
 
 /// Interval of the probes of each server in a small cluster, and the time for which a probe admits new connections
 /// in a large one. A server that stops as planned stays for longer than this.
@@ -64,8 +65,8 @@ const BACKLOG: u32 = 4096;
 #[derive(Debug, Clone)]
 pub struct ApiServerBalancer {
     specs: SpecReceiver,
-    /// The server's name and the certificate of the probes. Tests probe with plain HTTP.
-    tls: Option<(&'static str, KeyFile)>,
+    /// The kind of server and the certificate of the probes. Tests probe with plain HTTP.
+    tls: Option<(ServerKind, KeyFile)>,
     servers: watch::Sender<Servers>,
     schedule: watch::Sender<ProbeSchedule>,
     stops: watch::Sender<PlannedStops>,
@@ -92,7 +93,7 @@ pub struct BalancerCounts {
 
 impl ApiServerBalancer {
     pub fn new(specs: &SpecReceiver) -> Self {
-        let tls = Some((API_SERVER_NAME, KeyFile::KubeletClient));
+        let tls = Some((ServerKind::Api, KeyFile::KubeletClient));
         Self {
             specs: specs.clone(),
             tls,
@@ -179,7 +180,7 @@ impl ApiServerBalancer {
 
     async fn probe_server(mut self, address: SocketAddr) {
         if !self.specs.borrow().has_keys() {
-            // A probe needs a certificate. Until then, a connection goes to the first server that accepts it.
+            // A probe needs a certificate. Until then, a connection goes to the first server that `open` reaches.
             self.set_health(address, ServerHealth::Suspect);
             if self.specs.wait_for(|spec| spec.has_keys()).await.is_err() {
                 return;
@@ -382,13 +383,25 @@ impl ApiServerBalancer {
                     sleep(CONNECT_TIMEOUT).await;
                     continue;
                 }
-                if let Ok(Ok(stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await
-                {
+                if let Some(stream) = self.open(address).await {
                     return (address, stream);
                 }
                 self.request_probe(address);
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Connects to a server. One that no probe vouches for must first show that it is of this cluster.
+    async fn open(&self, address: SocketAddr) -> Option<TcpStream> {
+        let connect =
+            async || timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok();
+        let is_probed = self.servers.borrow().0.get(&address) == Some(&ServerHealth::Ready);
+        let cluster = self.specs.borrow().cluster;
+        if let Some(name) = cluster.filter(|_| !is_probed).map(cluster_api_name) {
+            let checked = Box::pin(name_check::run(connect().await?, name));
+            timeout(PROBE_TIMEOUT, checked).await.ok()?.ok()?;
+        }
+        connect().await
     }
 }

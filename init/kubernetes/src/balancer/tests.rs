@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use muster_types::ClusterId;
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
 
 use super::ServerHealth::{Down, Ready, Stale, Suspect};
 use super::*;
+use crate::api::tests::{CLUSTER, authority};
 use crate::spec::NodeSpec;
 
 async fn listen() -> (SocketAddr, TcpListener) {
@@ -77,7 +81,7 @@ async fn a_stopping_server_gets_nothing_of_http2_around_the_end_of_its_delay() {
 /// The status code with which a server answers. Without one it drops the requests.
 type StatusCode = watch::Sender<Option<u16>>;
 
-async fn answer(stream: TcpStream, code: StatusCode) -> io::Result<()> {
+async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, code: StatusCode) -> io::Result<()> {
     let (mut stream, mut line) = (BufReader::new(stream), String::new());
     while stream.read_line(&mut line).await? > 0 {
         let current = *code.borrow();
@@ -184,6 +188,34 @@ async fn without_keys_connections_go_to_a_server_that_accepts_them() {
     assert!(!balancer.has_ready_server(), "units would start");
     sender.send_replace(spec_with_keys());
     balancer.servers.subscribe().wait_for(Servers::has_ready).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_server_of_another_cluster_with_the_same_authority_gets_no_connection() {
+    let ((address, listener), (tls, spec)) = (listen().await, authority());
+    let _server = JoinSet::from_iter([async move {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            let accepted = tls.accept(stream);
+            connections.spawn(async { answer(accepted.await?, StatusCode::new(Some(200))).await });
+        }
+    }]);
+    let mut with_keys = NodeSpec::clone(&spec);
+    with_keys.keys.insert(KeyFile::KubeletClient, spec.keys.get(KeyFile::ProxyClient).to_owned());
+    let other = ClusterId::from_bytes([4; 32]);
+    for spec in [with_keys, NodeSpec::example()] {
+        for (cluster, is_used) in [(None, true), (Some(CLUSTER), true), (Some(other), false)] {
+            let (_sender, specs) = watch::channel(Arc::new(NodeSpec { cluster, ..spec.clone() }));
+            let (balancer, servers) = (ApiServerBalancer::new(&specs), [address].into());
+            let limit = if is_used { HOLD_TIME } else { PROBE_INTERVAL };
+            tokio::select! {
+                () = balancer.probe(&servers) => {}
+                connected = timeout(limit, balancer.connect()) => {
+                    assert_eq!(connected.is_ok(), is_used, "{cluster:?} {:?}", spec.keys);
+                }
+            }
+        }
+    }
 }
 
 /// Members with which no steady probe falls into a test.

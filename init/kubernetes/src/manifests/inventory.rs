@@ -73,14 +73,11 @@ impl DesiredObject {
 }
 
 impl Inventory {
-    /// Returns this inventory if it is the cluster's own, else an empty one. A cluster that was restored from a
-    /// snapshot begins without a configuration, and must not delete what it finds.
-    pub(super) fn of_cluster(self, cluster: &str) -> Self {
-        if self.cluster == cluster {
-            self
-        } else {
-            Self { cluster: cluster.to_owned(), ..Self::default() }
-        }
+    /// Returns this inventory if it is the cluster's own or that of the one before its rebuild, else an empty one. A
+    /// cluster that was restored from a snapshot begins without a configuration, and must not delete what it finds.
+    pub(super) fn of_cluster(self, cluster: &str, former: Option<&str>) -> Self {
+        let is_own = self.cluster == cluster || Some(self.cluster.as_str()) == former;
+        Self { cluster: cluster.to_owned(), ..if is_own { self } else { Self::default() } }
     }
 
     /// Forgets the objects that are not desired, if the inventory is from before a restore or a recovery. Then etcd and
@@ -199,7 +196,7 @@ mod tests {
     }
 
     fn inventory() -> Inventory {
-        let mut inventory = Inventory::default().of_cluster("one");
+        let mut inventory = Inventory::default().of_cluster("one", None);
         inventory.insert(&object("", "a", "first"), "uid-a", true);
         inventory.insert(&object("web", "b", "first"), "uid-b", false);
         inventory
@@ -255,8 +252,16 @@ mod tests {
 
     #[test]
     fn a_restored_cluster_deletes_nothing() {
-        assert_eq!(inventory().of_cluster("one"), inventory());
-        assert!(obsolete(&inventory().of_cluster("two"), &[]).is_empty());
+        assert_eq!(inventory().of_cluster("one", None), inventory());
+        for former in [None, Some("three")] {
+            assert!(obsolete(&inventory().of_cluster("two", former), &[]).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_rebuilt_cluster_takes_the_inventory_over() {
+        let taken = inventory().of_cluster("two", Some("one"));
+        assert_eq!(taken, Inventory { cluster: "two".to_owned(), ..inventory() });
     }
 
     /// The bug: a restore brought a deleted add-on back, and Muster deleted it again.

@@ -81,18 +81,18 @@ struct Pass<'a> {
     defines_kinds: bool,
 }
 
-/// Makes one pass for the cluster with this id. `epoch` changes with each restore or recovery. Returns
-/// the first problem of each manifest.
+/// Makes one pass for the cluster with this id. `former` is the cluster that it was rebuilt from, and `epoch` changes
+/// with each restore or recovery. Returns the first problem of each manifest.
 ///
 /// # Errors
 /// The inventory could not be read or written. The pass can be repeated.
 pub async fn reconcile(
     client: &mut KubernetesApiClient,
-    (cluster, epoch): (&str, &str),
+    (cluster, former, epoch): (&str, Option<&str>, &str),
     manifests: &Manifests,
     read: TextReader<'_>,
 ) -> Result<ManifestProblems, ApiError> {
-    let mut stored = StoredInventory::read(client, cluster).await?;
+    let mut stored = StoredInventory::read(client, cluster, former).await?;
     let mut inventory = stored.inventory.clone();
     creations::settle(client, &mut inventory).await?;
     inventory.enter_epoch(epoch, manifests.objects.iter().map(|(_, object)| object));

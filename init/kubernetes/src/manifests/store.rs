@@ -22,6 +22,7 @@ impl StoredInventory {
     pub(super) async fn read(
         client: &mut KubernetesApiClient,
         cluster: &str,
+        former: Option<&str>,
     ) -> Result<Self, ApiError> {
         let secret = client.find::<Secret>(&format!("{SECRETS}/{NAME}")).await?;
         let encoded = secret.as_ref().and_then(|secret| secret.data.get("inventory")?.as_deref());
@@ -29,7 +30,7 @@ impl StoredInventory {
         let bytes = BASE64.decode(encoded.unwrap_or_default().as_bytes()).unwrap_or_default();
         let inventory = serde_json::from_slice::<Inventory>(&bytes).unwrap_or_default();
         Ok(Self {
-            inventory: inventory.of_cluster(cluster),
+            inventory: inventory.of_cluster(cluster, former),
             version: secret.map(|secret| secret.metadata.resource_version),
         })
     }

@@ -17,7 +17,7 @@ use super::{validation, version};
 use crate::host::{KubernetesHost, RUN_DIR};
 use crate::minors::{self, KubernetesFeature};
 use crate::program;
-use crate::spec::{KeyFile, LOCAL_ENDPOINT, NodeSpec};
+use crate::spec::{KeyFile, LOCAL_ENDPOINT, NodeSpec, cluster_api_name};
 
 /// Cipher suites for TLS 1.2: authenticated encryption with forward secrecy.
 pub(super) const CIPHER_SUITES: [&str; 3] = [
@@ -263,10 +263,15 @@ impl Renderer<'_> {
     pub(super) fn kubeconfig(&mut self, flags: &[&str], user: KeyFile) {
         let (authority, user) = (self.key_path(KeyFile::Authority), self.key_path(user));
         let server = format!("https://{LOCAL_ENDPOINT}");
+        let mut cluster = json!({"server": server, "certificate-authority": authority});
+        // The endpoint's last probe is from before the pause of a virtual machine.
+        if let Some(id) = self.spec.cluster {
+            cluster["tls-server-name"] = cluster_api_name(id).into();
+        }
         let config = json!({
             "apiVersion": "v1",
             "kind": "Config",
-            "clusters": [{"name": "local", "cluster": {"server": server, "certificate-authority": authority}}],
+            "clusters": [{"name": "local", "cluster": cluster}],
             "users": [{"name": "local", "user": {"client-certificate": user, "client-key": user}}],
             "contexts": [{"name": "local", "context": {"cluster": "local", "user": "local"}}],
             "current-context": "local",

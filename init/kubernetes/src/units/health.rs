@@ -23,7 +23,7 @@ use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
 use crate::api::{ApiError, KubernetesApiClient, rbac};
 use crate::host::CONTAINERD_SOCKET;
-use crate::spec::{API_SERVER_NAME, CONTROLLER_NAME, KeyFile};
+use crate::spec::{KeyFile, ServerKind};
 
 /// Time limit of a probe.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,8 +52,8 @@ impl Prober {
         log: &ProcessLog,
     ) -> Self {
         let tls = match launcher.unit.check {
-            UnitProbe::ApiServer => Some((API_SERVER_NAME, KeyFile::AdminClient)),
-            UnitProbe::Controller => Some((CONTROLLER_NAME, KeyFile::AdminClient)),
+            UnitProbe::ApiServer => Some((ServerKind::Api, KeyFile::AdminClient)),
+            UnitProbe::Controller => Some((ServerKind::Controller, KeyFile::AdminClient)),
             UnitProbe::Runtime | UnitProbe::Http | UnitProbe::Node => None,
         };
         let port = launcher.unit.ports.first().copied().unwrap_or_default();

@@ -32,7 +32,7 @@ use crate::host::{KubernetesHost, RUN_DIR, make_directory};
 use crate::minors::REUSED_ENDPOINT_CHAINS;
 use crate::network::retire_empty_proxy_chains;
 use crate::program::proxy_variables;
-use crate::spec::{API_SERVER_NAME, KeyFile, NodeSpec, SpecReceiver, UnitSettingsSource};
+use crate::spec::{KeyFile, NodeSpec, ServerKind, SpecReceiver, UnitSettingsSource};
 
 /// Mode of the files of a unit with a user of its own: its group reads them, and only root changes them.
 const FILE_MODE: u32 = 0o640;
@@ -209,7 +209,7 @@ impl Launcher {
     async fn version_of_cluster(&self) -> Option<ProgramVersion> {
         let mut replies = JoinSet::new();
         for server in self.balancer.other_servers() {
-            let tls = Some((API_SERVER_NAME, KeyFile::AdminClient));
+            let tls = Some((ServerKind::Api, KeyFile::AdminClient));
             let mut client = KubernetesApiClient::new(&self.specs, server, tls);
             replies.spawn(async move { client.get::<VersionInfo>("/version").await });
         }

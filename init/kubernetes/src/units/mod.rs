@@ -79,6 +79,11 @@ pub async fn version_in(
     kubelet::UNIT.version(&host.with_release(release)).await
 }
 
+/// Returns the version with which the API server would start now.
+pub async fn api_server_version(host: &KubernetesHost) -> io::Result<ProgramVersion> {
+    api_server::UNIT.version(host).await
+}
+
 /// Like [`version_in`], for containerd.
 pub async fn runtime_version_in(
     host: &KubernetesHost,

@@ -59,6 +59,16 @@ impl EtcdClient {
         try_each!(self, member => member.put(key, value))
     }
 
+    /// [`MemberClient::delete`] through the first member that answers.
+    pub async fn delete(&self, key: &[u8]) -> Result<bool, EtcdCallError> {
+        try_each!(self, member => member.delete(key))
+    }
+
+    /// [`MemberClient::delete_directory`] through the first member that answers.
+    pub async fn delete_directory(&self, directory: &str) -> Result<(), EtcdCallError> {
+        try_each!(self, member => member.delete_directory(directory))
+    }
+
     /// [`MemberClient::members`] from the first member that answers.
     pub async fn members(&self) -> Result<Vec<EtcdMember>, EtcdCallError> {
         try_each!(self, member => member.members())

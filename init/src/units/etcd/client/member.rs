@@ -229,6 +229,14 @@ impl MemberClient {
         Ok(reply.deleted > 0)
     }
 
+    /// Deletes all keys that begin with this directory and a slash.
+    pub async fn delete_directory(&self, directory: &str) -> Result<(), EtcdCallError> {
+        // `0` follows the slash.
+        let [key, range_end] = ['/', '0'].map(|end| format!("{directory}{end}").into_bytes());
+        let (request, mut kv) = (wire::DeleteRangeRequest { key, range_end }, self.kv());
+        self.call("DeleteRange", self.deadlines.call, kv.delete_range(request)).await.map(drop)
+    }
+
     /// Lists all members, voters and learners. Linearizable since etcd 3.5; etcd 3.4 answers from
     /// its own, possibly stale, state: make no decision based on it.
     pub async fn members(&self) -> Result<Vec<EtcdMember>, EtcdCallError> {
