@@ -1,4 +1,7 @@
-//! A real S3 server, `weed`, on the operator's machine. It has the bucket `backups`.
+//! A real S3 server, `weed`, on the operator's machine. It has the bucket `backups`, which is also the host
+//! `backups.s3.lab`.
+
+pub mod gateway;
 
 use std::fs;
 
@@ -6,9 +9,9 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use crate::ctl::output_of;
+use crate::eventually;
 use crate::lab::{LabHost, LabProcess};
 use crate::machines::in_workspace;
-use crate::eventually;
 
 pub const PORT: u16 = 8333;
 
@@ -37,7 +40,7 @@ pub fn start(host: &LabHost) -> Result<LabProcess> {
     ]});
     fs::write(directory.join("s3.json"), identities.to_string())?;
     let options = "server -dir . -ip 127.0.0.1 -ip.bind 0.0.0.0 -s3 -s3.config s3.json -master.volumeSizeLimitMB 16 \
-        -volume.max 20 -volume.minFreeSpace 0 -master.telemetry=false";
+        -s3.domainName s3.lab -volume.max 20 -volume.minFreeSpace 0 -master.telemetry=false";
     // Its sockets have fixed names in /tmp, so each server gets its own. The program may be below the real one.
     let with_own_tmp =
         r#"exec 3<"$0"; mount --bind . /tmp; cd /tmp; TMPDIR=/tmp exec /proc/self/fd/3 "$@""#;

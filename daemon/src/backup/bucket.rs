@@ -3,11 +3,16 @@
 use std::fs::File;
 
 use anyhow::Context as _;
-use muster_backup::{Bucket, expired};
+use muster_backup::{BACKUP_SUFFIX, Bucket, BucketError, expired};
 use muster_config::SnapshotStore;
 use muster_state::FoundingRecord;
 use muster_types::{NodeName, UnixMillis};
 use tokio::task::spawn_blocking;
+
+use super::take::SealedBackup;
+
+/// Objects that may refuse their deletion, as under a legal hold, without keeping the later ones too.
+const MAX_REFUSALS: usize = 16;
 
 /// Each cluster has a directory of its own, so none deletes the objects of another.
 #[derive(Debug)]
@@ -40,15 +45,37 @@ impl BucketDirectory {
         Ok(format!("s3://{}/{key}", self.store.path.bucket))
     }
 
+    /// Deletes the object with a URL that [`Self::put`] has returned.
+    pub(crate) async fn delete(&self, url: &str) -> Result<(), BucketError> {
+        let name = url.rsplit('/').next().unwrap_or(url);
+        self.bucket.delete(&format!("{}/{name}", self.key)).await
+    }
+
+    /// Uploads a backup. Only one without a problem displaces old objects. Returns its URL, and the reason why those stay.
+    pub(crate) async fn store(
+        &self,
+        backup: SealedBackup,
+        node: &NodeName,
+    ) -> anyhow::Result<(String, Option<String>)> {
+        let url = self.put((backup.taken_at, node, BACKUP_SUFFIX), backup.file).await?;
+        Ok((url, if backup.problem.is_none() { self.prune("").await } else { None }))
+    }
+
     /// Deletes the old objects whose names end with `suffix`. Returns the reason why some stay.
     pub(crate) async fn prune(&self, suffix: &str) -> Option<String> {
         let days = self.store.retention_days?;
         let pruned = async {
             let all = self.bucket.list(&self.key).await?;
+            let mut refusals = Vec::new();
             for old in expired(&all, days).iter().filter(|old| old.key.ends_with(suffix)) {
-                self.bucket.delete(&old.key).await?;
+                match self.bucket.delete(&old.key).await {
+                    Err(error) if error.is_final() && refusals.len() < MAX_REFUSALS => {
+                        refusals.push(error);
+                    }
+                    deleted => deleted?,
+                }
             }
-            anyhow::Ok(())
+            refusals.pop().map_or(Ok(()), Err::<(), BucketError>)
         };
         let error = pruned.await.err()?;
         let path = &self.store.path;

@@ -1,18 +1,27 @@
-//! Snapshots in an S3 bucket. Each cluster has a directory of its own there, so none deletes those of another.
+//! Backups and snapshots in an S3 bucket. `object_store` writes the requests and reads the answers, and [`service`]
+//! carries them. No call has a time limit, and each ends once the server takes and sends nothing.
+
+mod connection;
+mod error;
+mod request;
+mod route;
+mod service;
+mod trust;
+mod upload;
 
 use std::fs::File;
-use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use muster_config::{BucketAccess, BucketPath};
 use muster_types::UnixMillis;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
-use object_store::{
-    Certificate, ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
-};
+use object_store::{GetOptions, GetRange, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
 use tokio::io::AsyncWriteExt as _;
+
+pub use self::error::BucketError;
+use self::error::RequestFailure;
+use self::service::{BucketService, pause};
 
 /// The ending of the names of snapshots.
 pub const SEALED_SUFFIX: &str = ".db.zst.age";
@@ -20,40 +29,10 @@ pub const SEALED_SUFFIX: &str = ".db.zst.age";
 /// The ending of the names of backups of a whole cluster.
 pub const BACKUP_SUFFIX: &str = ".backup.tar.zst.age";
 
-/// Bytes of a part of an upload. S3 takes 10,000 parts.
-const PART: usize = 8 << 20;
+/// Bytes of a header of age. One post-quantum recipient takes 1.6 KiB.
+const MAX_HEADER: usize = 256 << 10;
 
-/// Time limit for the request with one part, or for a pause of a download.
-const TIMEOUT: Duration = Duration::from_mins(2);
-
-/// A request to a bucket has failed.
-#[derive(Debug, thiserror::Error)]
-pub enum BucketError {
-    #[error("{}", root_cause(.0))]
-    Store(#[from] object_store::Error),
-    #[error("{}", root_cause(.0))]
-    File(#[from] std::io::Error),
-}
-
-impl BucketError {
-    /// Returns true if the credentials lack a right.
-    pub fn is_denied(&self) -> bool {
-        self.to_string().contains("AccessDenied")
-    }
-}
-
-/// The outer errors repeat it with the URL and the number of attempts.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let last = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error);
-    let text = last.to_string();
-    // The rest of an error of S3 may repeat the request with its signature.
-    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-    muster_types::text::sanitize(
-        &code.map_or(text.clone(), |(code, _)| format!("the server answers {code}")),
-    )
-}
-
-/// A snapshot in a bucket.
+/// A backup or a snapshot in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoredSnapshot {
     /// Seconds since 1970, by the server's clock.
@@ -89,80 +68,84 @@ pub fn expired(all: &[StoredSnapshot], days: u16) -> &[StoredSnapshot] {
     &all[..all.partition_point(|one| one.stored_at < limit)]
 }
 
-/// A connection to one bucket.
+/// A client of one bucket.
 #[derive(Debug, Clone)]
 pub struct Bucket(AmazonS3);
 
 impl Bucket {
+    /// Reads the system's certificates, and sends nothing.
     pub fn open(path: &BucketPath, access: &BucketAccess) -> Result<Self, BucketError> {
-        let mut options = ClientOptions::new()
-            .with_allow_http(true)
-            .with_timeout_disabled()
-            .with_read_timeout(TIMEOUT);
-        if let Some(pem) = &access.authorities {
-            let authorities = Certificate::from_pem_bundle(pem.expose().as_bytes())?;
-            options = authorities.into_iter().fold(options, ClientOptions::with_root_certificate);
-        }
-        let mut builder = AmazonS3Builder::new()
-            .with_client_options(options)
-            .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
+        let builder = AmazonS3Builder::new()
+            .with_http_connector(BucketService::new(path, access)?)
+            // The service replaces the host, and signs. Without any key, the library would ask a metadata service.
+            .with_endpoint("https://bucket.invalid")
+            .with_virtual_hosted_style_request(true)
+            .with_skip_signature(true)
+            .with_access_key_id("unused")
+            .with_secret_access_key("unused")
+            // These are for an answer that breaks off, or that has an error behind the status 200.
+            .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() })
             // Not every server has the call that deletes several objects.
             .with_disable_bulk_delete(true)
-            .with_bucket_name(&path.bucket)
-            .with_region(&access.region)
-            .with_access_key_id(access.key_id.expose().trim())
-            .with_secret_access_key(access.secret.expose().trim());
-        if let Some(endpoint) = &access.endpoint {
-            builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
-        }
-        if let Some(token) = &access.session_token {
-            builder = builder.with_token(token.expose());
-        }
+            .with_bucket_name(&path.bucket);
         Ok(Self(builder.build()?))
     }
 
     /// Stores a file from its present position. The object appears only once it is whole.
     pub async fn put(&self, key: &str, file: File) -> Result<(), BucketError> {
-        let store = std::sync::Arc::new(self.0.clone());
-        let mut writer = BufWriter::with_capacity(store, parse(key)?, PART).with_max_concurrency(1);
-        if let Err(error) = tokio::io::copy(&mut tokio::fs::File::from_std(file), &mut writer).await
-        {
-            writer.abort().await.ok(); // a lifecycle rule of the bucket can delete the parts
-            return Err(error.into());
-        }
-        Ok(writer.shutdown().await?)
+        Box::pin(upload::put(&self.0, parse(key)?, file)).await
     }
 
-    /// Writes an object into a file. `progress` gets the bytes so far, and their total.
+    /// Writes an object into a file, and continues after each break that follows progress. `progress` gets the bytes so
+    /// far, and their total.
     pub async fn get(
         &self,
         key: &str,
         file: File,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), BucketError> {
-        let object = self.0.get(&parse(key)?).await?;
-        let (size, mut done) = (object.meta.size, 0);
-        let (mut stream, mut file) = (object.into_stream(), tokio::fs::File::from_std(file));
-        while let Some(bytes) = stream.try_next().await? {
-            file.write_all(&bytes).await?;
-            done += bytes.len() as u64;
-            progress(done, size);
+        let (key, mut file) = (parse(key)?, tokio::fs::File::from_std(file));
+        let (mut done, mut if_match) = (0, None);
+        loop {
+            let (begun_at, range) = (done, (done > 0).then_some(GetRange::Offset(done)));
+            let options = GetOptions { if_match, range, ..GetOptions::default() };
+            let object = self.0.get_opts(&key, options).await?;
+            let size = object.meta.size;
+            if_match = object.meta.e_tag.clone();
+            let mut stream = object.into_stream();
+            let ended = loop {
+                match stream.try_next().await {
+                    Ok(Some(bytes)) => {
+                        file.write_all(&bytes).await?;
+                        done += bytes.len() as u64;
+                        progress(done, size);
+                    }
+                    end => break end,
+                }
+            };
+            match ended {
+                Err(error) if done == begun_at => return Err(error.into()),
+                Err(_) if done < size => tokio::time::sleep(pause(1)).await,
+                _ => return Ok(file.flush().await?),
+            }
         }
-        Ok(file.flush().await?)
     }
 
     /// Returns enough of an object to tell which keys of age open it.
     pub async fn header(&self, key: &str) -> Result<Vec<u8>, BucketError> {
         let (mut stream, mut bytes) = (self.0.get(&parse(key)?).await?.into_stream(), Vec::new());
-        while bytes.len() < 64 << 10
+        // The last line of the header and the nonce take 64 bytes.
+        let is_whole = |bytes: &[u8]| bytes.windows(128).any(|it| it.starts_with(b"\n--- "));
+        while bytes.len() < MAX_HEADER
+            && !is_whole(&bytes)
             && let Some(more) = stream.try_next().await?
         {
-            bytes.extend(more);
+            bytes.extend_from_slice(&more);
         }
         Ok(bytes)
     }
 
-    /// Returns the snapshots below a directory, oldest first.
+    /// Returns the backups and snapshots below a directory, oldest first.
     pub async fn list(&self, directory: &str) -> Result<Vec<StoredSnapshot>, BucketError> {
         let (mut objects, mut found) = (self.0.list(Some(&parse(directory)?)), Vec::new());
         while let Some(object) = objects.try_next().await? {
@@ -179,10 +162,10 @@ impl Bucket {
     }
 
     pub async fn delete(&self, key: &str) -> Result<(), BucketError> {
-        match self.0.delete(&parse(key)?).await {
+        match self.0.delete(&parse(key)?).await.map_err(BucketError::from) {
             // Another node has deleted it.
-            Err(object_store::Error::NotFound { .. }) => Ok(()),
-            deleted => Ok(deleted?),
+            Err(BucketError::Request(RequestFailure::Refused(it))) if it.status == 404 => Ok(()),
+            deleted => deleted,
         }
     }
 }
@@ -197,9 +180,18 @@ mod tests {
 
     #[test]
     fn the_age_of_a_snapshot_counts_from_the_newest() {
-        let at = |day: i64| StoredSnapshot { stored_at: day * 86_400, key: String::new(), bytes: 0 };
+        let at =
+            |day: i64| StoredSnapshot { stored_at: day * 86_400, key: String::new(), bytes: 0 };
         let all = [at(1), at(9), at(10), at(40)];
         assert_eq!(expired(&all, 30), &all[..2]);
         assert_eq!(expired(&all[..1], 1), []);
+    }
+
+    #[test]
+    fn a_name_has_the_time_and_the_node() {
+        let key = format!("p/a-1/20270110T054730Z-cp-1{BACKUP_SUFFIX}");
+        let stored = StoredSnapshot { stored_at: 0, key, bytes: 0 };
+        let (time, node) = stored.time_and_node().unwrap();
+        assert_eq!((time.to_rfc3339().as_str(), node), ("2027-01-10T05:47:30.000Z", "cp-1"));
     }
 }
