@@ -137,6 +137,9 @@ impl Applied {
                 .await?;
             out.note(&format!("Every node{which} has applied version {}.", self.version));
         }
+        if options.safety.wait && !self.failures.is_empty() {
+            return Err(ApplyError::NotWorking(self.version).into());
+        }
         if options.mode == Mode::Reboot {
             PowerCommand::plain_reboot().run(api, out).await?;
         }
@@ -224,6 +227,8 @@ fn one_line(value: &str) -> String {
 impl Render for Applied {
     fn text(&self) -> String {
         let problems = self.problems.iter().chain(&self.warnings);
+        // The failures of a real change have been printed as warnings.
+        let problems = problems.filter(|one| self.dry_run || !self.failures.contains(one));
         let problems = problems.map(|problem| format!("! {problem}"));
         let removals = (!self.removals.is_empty()).then(|| list_removals(&self.removals));
         self.sections().chain(removals).chain(problems).collect::<Vec<_>>().join("\n")
@@ -248,7 +253,7 @@ impl Render for Applied {
                 format!("Version {version} is current; see `musterctl config status`.")
             }
         });
-        if self.failures.is_empty()
+        if (self.failures.is_empty() || !dry_run)
             && changes
                 .iter()
                 .flat_map(|group| &group.settings)

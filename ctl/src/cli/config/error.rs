@@ -26,6 +26,11 @@ pub(super) enum ApplyError {
     #[error("not every node could make these settings")]
     Problems,
     #[error(
+        "version {0} is applied, but not all of it works; see the warnings above\n\
+         try: correct these settings; `musterctl backup` tries a bucket again"
+    )]
+    NotWorking(u64),
+    #[error(
         "the dry run has failed; nothing was changed\n{}\n\
          try: correct these settings; to apply them as they are, the same with --no-preview",
         .0.join("\n")
@@ -63,6 +68,7 @@ impl CommandError for ApplyError {
             | Self::Reverted(_)
             | Self::FailedDryRun(_)
             | Self::NameTaken { .. }
+            | Self::NotWorking(_)
             | Self::Problems => ExitCode::Failed,
         }
     }

@@ -60,6 +60,7 @@ pub(super) async fn review_and_apply(
         send(api, &files, ApplyConfigRequest { chart_consents, ..request(&files, &options) })
             .await?;
     let mut applied = Applied::new(reply, false).after(preview);
+    print_notices(applied.failures.iter().map(|failure| format!("warning: {failure}")));
     if applied.changed {
         applied.confirm_within_ms = options.trial().map(whole_millis);
     } else {

@@ -1,5 +1,6 @@
 //! Applies a version of the configuration: checks it, compares it with the current one for each node, and commits it.
 
+mod bucket;
 mod charts;
 mod losses;
 pub(crate) mod node_checks;
@@ -86,7 +87,7 @@ impl Operations {
                 state.check_config(&apply, self.group.deadline_time())?;
                 Box::pin(self.record_consents(&new, consents)).await?;
             }
-            Box::pin(self.commit_config(caller, &state, apply, &mut reply)).await?;
+            Box::pin(self.commit_config(caller, &state, (apply, [&old, &new]), &mut reply)).await?;
         }
         reply.problems.extend(ownership_notice);
         reply.problems.extend(override_notice);
@@ -98,7 +99,7 @@ impl Operations {
         &self,
         caller: &Caller,
         state: &ClusterState,
-        apply: ApplyConfig,
+        (apply, old_and_new): (ApplyConfig, [&ClusterConfig; 2]),
         reply: &mut wire::ApplyConfigReply,
     ) -> Result<(), OperationError> {
         if state.kubernetes().is_none() {
@@ -107,6 +108,8 @@ impl Operations {
         let request = node_checks::request(&apply.files, agreed::list_rule(state));
         let unchecked = self.check_on_nodes(caller, &reply.changes, &request).await?;
         reply.problems.extend(unchecked);
+        // The caller gets the reply that is committed with the version.
+        reply.problems.extend(Box::pin(self.test_bucket(caller, old_and_new)).await);
         let files = apply.files.clone();
         let outcome = self.commit(caller, Command::ApplyConfig(Box::new(apply)), reply).await?;
         reply.changed = outcome == CommandOutcome::Done;
