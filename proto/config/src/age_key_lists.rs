@@ -103,6 +103,17 @@ mod tests {
         ]
     }
 
+    /// It would replace a key that works.
+    #[test]
+    fn a_mistyped_key_for_backups_is_refused() {
+        let read = |key: &str| {
+            let text = format!("cluster: {{backup: {{recipients: {key}}}}}");
+            ClusterConfig::parse(&[("a.yaml".to_owned(), text)].into())
+        };
+        assert_eq!(read(X25519).unwrap().backup_recipients().unwrap(), [X25519]);
+        assert!(read(&post_quantum('x')).is_ok() && read(&X25519.replace("ql3", "ql4")).is_err());
+    }
+
     #[test]
     fn only_a_post_quantum_key_needs_the_newer_level() {
         assert_eq!(checksum_remainder(X25519), Some(1));

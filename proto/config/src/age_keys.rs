@@ -40,6 +40,13 @@ pub fn parse_age_key(text: &str) -> Result<String, String> {
     ))
 }
 
+/// Like [`parse_age_key`], for a field that has never had a mistyped key.
+pub(crate) fn parse_intact_age_key(text: &str) -> Result<String, String> {
+    let key = parse_age_key(text)?;
+    let is_intact = checksum_remainder(&key) == Some(1);
+    if is_intact { Ok(key) } else { Err("is mistyped; copy it again".to_owned()) }
+}
+
 /// People break so long a key into lines, and YAML joins those with spaces.
 fn parse_post_quantum(text: &str) -> Result<String, String> {
     let key: String = text.split_ascii_whitespace().collect();

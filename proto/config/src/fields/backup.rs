@@ -2,8 +2,9 @@
 
 use muster_types::FeatureLevel;
 
+use super::super::age_keys;
 use super::super::field::{ChangeImpact, Field, FieldDefinition};
-use super::super::os;
+use super::super::kind::Kind;
 use super::cluster::SAME_FOR_ALL;
 use super::table;
 
@@ -13,9 +14,12 @@ pub(in super::super) const LEVEL: FeatureLevel = FeatureLevel(7);
 /// Keys that a backup or a snapshot is encrypted for.
 pub(super) const MAX_RECIPIENTS: usize = 16;
 
+static RECIPIENT: Kind<String> =
+    Kind::text(["public key", "public keys"], age_keys::PATTERN, age_keys::parse_intact_age_key);
+
 table! {
     BACKUP_RECIPIENTS: Vec<String> =
-        Field::list("cluster.backup.recipients", &os::kinds::AGE_RECIPIENT, MAX_RECIPIENTS, "the key of `init` or `backup key`")
+        Field::list("cluster.backup.recipients", &RECIPIENT, MAX_RECIPIENTS, "the key of `init` or `backup key`")
         .or_one()
         .set()
         .level(LEVEL)
