@@ -385,6 +385,21 @@ fn authorities_are_read_as_they_were_written() {
     assert_eq!(subjects, ["machine", "etcd", "kubernetes", "front-proxy"]);
 }
 
+/// A backup is restored years later. The sample was written once: it has random keys.
+#[test]
+fn the_state_in_a_backup_is_read_as_it_was_written() {
+    let file = "state/backed-up-state.hex";
+    if std::env::var_os(muster_compat::BLESS).is_some() {
+        muster_compat::write_once(file, &encode(&crate::rebuild::tests::rotating(2).backed_up()));
+    }
+    let bytes = sample(file);
+    let read: crate::command::BackedUpState = decode(&bytes, "sample").unwrap();
+    assert_eq!(encode(&read), bytes, "this build writes another encoding");
+    let kubernetes = read.inherited.kubernetes.unwrap();
+    assert_eq!(read.inherited.operators.len(), 3);
+    assert_eq!(kubernetes.rotation.unwrap().phase, crate::rotation::RotationPhase::Issue);
+}
+
 #[test]
 fn outcomes_are_read_as_they_were_written() {
     let refusal = CommandRefusal::new(RefusalKind::QuorumAtRisk, "etcd would lose its quorum");

@@ -27,6 +27,9 @@ const SNAPSHOT: &str = "etcd.snapshot";
 /// The ending of the entry with an upload's description. The upload follows it.
 const UPLOAD_DESCRIPTION: &str = ".description";
 
+/// The first bytes of a frame of zstd (RFC 8878).
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
 /// Bytes of either kind of description. Each travels in one message.
 const MAX_DESCRIPTION: u64 = muster_types::limits::MAX_MESSAGE as u64;
 
@@ -161,7 +164,12 @@ impl ClusterBackup {
         if !sealed.fill_buf()?.starts_with(b"age-") {
             return Err(OpenBackupError::NotSealed);
         }
-        let mut plain = zstd::Decoder::new(muster_age::reader(sealed, key_file)?)?;
+        let mut compressed = io::BufReader::new(muster_age::reader(sealed, key_file)?);
+        // The upload hook does not compress its snapshots.
+        if !compressed.fill_buf()?.starts_with(&ZSTD_MAGIC) {
+            return Err(OpenBackupError::OnlySnapshot);
+        }
+        let mut plain = zstd::Decoder::with_buffer(compressed)?;
         let mut start = Vec::new();
         plain.by_ref().take(DESCRIPTION.len() as u64).read_to_end(&mut start)?;
         if start != DESCRIPTION.as_bytes() {

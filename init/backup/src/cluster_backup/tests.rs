@@ -2,8 +2,16 @@ use std::io::Seek as _;
 
 use super::*;
 
+/// A node of 0.3.0 has written the sample. Its key protects nothing else.
+fn sample() -> ClusterBackup {
+    let key = include_str!("../../samples/cluster.identity");
+    open(include_bytes!("../../samples/cluster.backup"), key).unwrap()
+}
+
 fn snapshot() -> Vec<u8> {
-    zstd::decode_all(&include_bytes!("../../samples/snapshot.zst")[..]).unwrap()
+    let file = tempfile::NamedTempFile::new().unwrap();
+    sample().etcd.write_snapshot(file.path(), None).unwrap();
+    std::fs::read(file).unwrap()
 }
 
 fn parts(version: &str) -> BackupParts {
@@ -75,7 +83,10 @@ fn other_files_and_newer_backups_are_told_apart() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, snapshot()).unwrap();
     let mut upload = Vec::new();
-    crate::seal(file.path(), &[recipient]).unwrap().read_to_end(&mut upload).unwrap();
+    let recipients = [recipient];
+    let of_hook = Recipients::parse(&recipients).unwrap().encrypt(&snapshot()).unwrap();
+    assert!(matches!(open(&of_hook, &key), Err(OpenBackupError::OnlySnapshot)));
+    crate::seal(file.path(), &recipients).unwrap().read_to_end(&mut upload).unwrap();
     assert!(matches!(open(&upload, &key), Err(OpenBackupError::OnlySnapshot)));
     assert!(is_newer("0.3.1", "0.3.0") && !is_newer("0.3.0+next", "0.3.0"));
 }
@@ -86,4 +97,21 @@ fn a_snapshot_of_another_size_than_announced_gives_no_backup() {
     for size in [3, 5] {
         assert!(parts("0.3.0").seal((size, &b"four"[..]), &recipients, io::sink()).is_err());
     }
+}
+
+#[test]
+fn a_backup_that_lacks_the_key_of_a_secret_is_refused() {
+    let snapshot = zstd::decode_all(&include_bytes!("../../samples/snapshot.zst")[..]).unwrap();
+    let ((key, recipient), mut sealed) = (muster_age::generate_key(), Vec::new());
+    parts("0.3.0").seal((snapshot.len() as u64, &snapshot[..]), &[recipient], &mut sealed).unwrap();
+    assert!(matches!(open(&sealed, &key), Err(OpenBackupError::Secrets(_))));
+}
+
+#[test]
+fn a_backup_of_the_first_release_with_backups_opens() {
+    let backup = sample();
+    let BackupParts { description, uploads } = &backup.parts;
+    assert_eq!((description.cluster_name.as_str(), uploads.len()), ("sample", 1));
+    assert_eq!(description.operator_names, ["admin"]);
+    assert!(description.node_file.contains("clusterName") && !description.node_file.contains("token"));
 }
