@@ -101,7 +101,10 @@ impl Render for KeyView {
                 "Keep a copy of that file away from the cluster: nothing else opens them.",
             ),
             (self.replaced, "Keep the former key for as long as its backups."),
-            (self.has_bucket, "The bucket gets a backup now; `musterctl backup list` shows it."),
+            (
+                self.has_bucket,
+                "Each scheduled upload is now such a backup; `musterctl backup` makes one at once.",
+            ),
             (
                 self.uploads_snapshots,
                 "It also gets snapshots, until you remove cluster.etcd.snapshots.s3.recipients.",

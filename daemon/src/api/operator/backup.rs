@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use muster_age::Recipients;
-use muster_backup::BACKUP_SUFFIX;
 use muster_messages::operator as wire;
 use muster_services::BoxStream;
 use muster_state::command::SetBackupKey;
@@ -18,7 +17,6 @@ use tonic::Status;
 
 use super::context::{CallContext, OperatorContext, refusal_status};
 use crate::backup::bucket::BucketDirectory;
-use crate::backup::recipients::needs_snapshots;
 use crate::backup::take::{self, BackupTaker};
 use crate::config::agreed;
 use crate::etcd::snapshot_source::{self, SnapshotSource, SourceProblem};
@@ -82,11 +80,16 @@ impl OperatorContext {
         state.check_feature_level(BACKUPS).map_err(refusal_status)?;
         let config = agreed::of_state(&state).map_err(Status::failed_precondition)?;
         let store = config.snapshot_store();
+        let of_snapshots = store.as_ref().map_or(&[][..], |store| &store.recipients);
+        if of_snapshots.contains(&recipients[0]) {
+            return Err(Status::failed_precondition(
+                "readers see this key in cluster.etcd.snapshots.s3.recipients, and could forge backups for it; \
+                 name a file that does not exist yet",
+            ));
+        }
         let reply = wire::SetBackupKeyReply {
             replaces_key: state.backup_key().is_some_and(|key| key != recipients[0]),
-            has_snapshot_recipients: store
-                .as_ref()
-                .is_some_and(|it| needs_snapshots(it, &recipients)),
+            has_snapshot_recipients: !of_snapshots.is_empty(),
             has_bucket: store.is_some(),
         };
         let is_configured = config.backup_recipients().is_some();
@@ -126,7 +129,7 @@ async fn deliver(
         node: taker.node.name.to_string(),
         bytes: backup.bytes,
         revision: source.revision,
-        problem: backup.problem.unwrap_or_default(),
+        problem: backup.problem.clone().unwrap_or_default(),
         ..wire::TakenBackup::default()
     };
     let last = |last| stream::iter([Ok(wire::TakeBackupReply { body: Vec::new(), taken: last })]);
@@ -136,10 +139,7 @@ async fn deliver(
             chunks.map_ok(|body| wire::TakeBackupReply { body: body.into(), taken: None });
         return Ok(Box::pin(replies.map_err(failed).chain(last(Some(result)))));
     };
-    let name = (backup.taken_at, &taker.node.name, BACKUP_SUFFIX);
-    result.url = bucket.put(name, backup.file).await.map_err(failed)?;
-    if result.problem.is_empty() {
-        result.pruning_problem = bucket.prune("").await.unwrap_or_default();
-    }
+    let (url, pruning_problem) = bucket.store(backup, &taker.node.name).await.map_err(failed)?;
+    (result.url, result.pruning_problem) = (url, pruning_problem.unwrap_or_default());
     Ok(Box::pin(last(Some(result))))
 }

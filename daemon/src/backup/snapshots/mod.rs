@@ -13,13 +13,13 @@ use muster_types::UnixMillis;
 use muster_types::backoff::Backoff;
 use muster_types::error::chain;
 use muster_units::units::etcd::client::snapshot::SaveError;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::schedule::Schedule;
-use self::upload::{Destination, HOOK, Upload, Uploaded};
+use self::upload::{Destination, HOOK, Progress, Upload};
 use super::recipients;
 use super::take::BackupTaker;
 use crate::config::agreed;
@@ -88,10 +88,9 @@ pub(crate) struct SnapshotController {
     files: SnapshotFiles,
     saving: Retry,
     uploading: Retry,
-    /// That of the last upload that has succeeded.
-    upload_problem: Option<String>,
+    progress: Progress,
     /// At most one task. A slow store delays no snapshot.
-    upload: JoinSet<Result<Uploaded, String>>,
+    upload: JoinSet<(Progress, Result<(), String>)>,
 }
 
 impl SnapshotController {
@@ -106,7 +105,7 @@ impl SnapshotController {
             files: SnapshotFiles::default(),
             saving: Retry::default(),
             uploading: Retry::default(),
-            upload_problem: None,
+            progress: Progress::default(),
             upload: JoinSet::new(),
         }
     }
@@ -136,10 +135,12 @@ impl SnapshotController {
             }
             let uploaded = self.upload.try_join_next();
             let must_pass = is_new || uploaded.is_some() || last_pass.elapsed() >= RESYNC_INTERVAL;
-            if let Some(result) = uploaded {
-                let result = result.map_err(|error| error.to_string()).flatten();
+            if let Some(joined) = uploaded {
+                let failed = |error: JoinError| (Progress::default(), Err(error.to_string()));
+                let (progress, result) = joined.unwrap_or_else(failed);
+                self.progress = progress;
                 self.is_destination_new |= result.is_err() && self.destination.is_some();
-                self.uploading.record(result.map(|done| self.upload_problem = done.problem));
+                self.uploading.record(result);
             }
             if self.saving.is_allowed() && (must_pass || self.is_due(&state)) {
                 let result = self.pass(&state).await;
@@ -150,7 +151,7 @@ impl SnapshotController {
             }
             self.start_upload();
             let problem = self.saving.problem().or_else(|| self.uploading.problem());
-            let problem = problem.or_else(|| self.upload_problem.clone());
+            let problem = problem.or_else(|| self.progress.problem.clone());
             let problem = problem.or_else(|| self.files.problem.clone());
             self.status.set_snapshots(SnapshotStatus { files: self.files.clone(), problem });
         }
@@ -162,8 +163,15 @@ impl SnapshotController {
         let recipients = recipients::of_backups(state, &config);
         let destination = config.snapshot_store().map(|store| Destination { store, recipients });
         if self.settings.is_some() && destination != self.destination {
+            let [old, new] = [&self.destination, &destination].map(|it| Some(&it.as_ref()?.store));
+            let uploaded = self.files.saved.last().filter(|last| last.is_uploaded);
+            let kept = uploaded.filter(|_| old == new && !self.is_destination_new);
+            self.progress = kept.map_or_default(|last| Progress {
+                snapshot: last.number,
+                has_snapshot: true,
+                ..Progress::default()
+            });
             self.is_destination_new = true;
-            self.upload_problem = None;
             // It may be stuck at the former server.
             self.upload = JoinSet::new();
         }
@@ -245,7 +253,10 @@ impl SnapshotController {
         }
         self.is_destination_new = false;
         let (taker, destination) = (self.taker.clone(), self.destination.clone());
-        self.upload.spawn(Box::pin(Upload { taker, snapshot, destination, hooks }.run()));
+        let new = || Progress { snapshot: snapshot.number, ..Progress::default() };
+        let progress = Some(self.progress.clone()).filter(|it| it.snapshot == snapshot.number);
+        let progress = progress.unwrap_or_else(new);
+        self.upload.spawn(Box::pin(Upload { taker, snapshot, destination, hooks }.run(progress)));
     }
 }
 

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use muster_backup::{BACKUP_SUFFIX, SEALED_SUFFIX, seal};
+use muster_backup::{SEALED_SUFFIX, seal};
 use muster_config::SnapshotStore;
 use muster_types::error::chain;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::backup::bucket::BucketDirectory;
-use crate::backup::recipients::{NO_KEY, needs_snapshots};
+use crate::backup::recipients::NO_KEY;
 use crate::backup::take::BackupTaker;
 use crate::etcd::snapshot::own_sound_member;
 use crate::machine::hooks::HookProgram;
@@ -41,62 +41,86 @@ pub(super) struct Upload {
     pub(super) hooks: Option<PathBuf>,
 }
 
-/// An upload that has reached all its destinations.
-#[derive(Debug, Default)]
-pub(super) struct Uploaded {
+/// What the bucket has got after one snapshot. A retry leaves that out: each backup is another object.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Progress {
+    /// The number of the snapshot.
+    pub(super) snapshot: u64,
+    pub(super) has_snapshot: bool,
+    pub(super) has_backup: bool,
     /// A flaw of the backup, or the reason why older uploads were not deleted. The next upload tries again.
     pub(super) problem: Option<String>,
 }
 
 impl Upload {
-    /// A failure of one destination does not keep the snapshot from the other.
-    pub(super) async fn run(self) -> Result<Uploaded, String> {
+    /// A failure of one destination does not keep the data from the others.
+    pub(super) async fn run(self, mut progress: Progress) -> (Progress, Result<(), String>) {
         let stored = match &self.destination {
-            Some(destination) => self.store_in(destination).await,
-            None => Ok(Uploaded::default()),
+            Some(destination) => self.store_in(destination, &mut progress).await,
+            None => Ok(()),
         };
-        let path = self.snapshot.path.display().to_string();
-        if let Some(directory) = &self.hooks {
-            let hook = HookProgram::find(directory, HOOK)?;
-            let arguments = [&path, self.taker.node.name.as_str()];
-            hook.run(&arguments, HOOK_TIMEOUT).await.map_err(|error| error.to_string())?;
-        }
-        let uploaded = stored.map_err(|error| chain(&*error))?;
-        info!(path, "uploaded a snapshot of etcd");
-        self.snapshot.mark_uploaded().map_err(|error| chain(&error))?;
-        uploaded.problem.as_ref().inspect(|reason| warn!(reason, "an upload has a problem"));
-        Ok(uploaded)
+        progress.problem.as_ref().inspect(|reason| warn!(reason, "an upload has a problem"));
+        let hooked = self.run_hook().await;
+        let result = stored.map_err(|error| chain(&*error)).and(hooked).and_then(|()| {
+            info!(path = %self.snapshot.path.display(), "uploaded a snapshot of etcd");
+            self.snapshot.mark_uploaded().map_err(|error| chain(&error))
+        });
+        (progress, result)
     }
 
-    async fn store_in(&self, destination: &Destination) -> anyhow::Result<Uploaded> {
-        let Destination { store, recipients } = destination;
+    async fn run_hook(&self) -> Result<(), String> {
+        let Some(directory) = &self.hooks else { return Ok(()) };
+        let path = self.snapshot.path.display().to_string();
+        let arguments = [&path, self.taker.node.name.as_str()];
+        let hook = HookProgram::find(directory, HOOK)?;
+        hook.run(&arguments, HOOK_TIMEOUT).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn store_in(&self, to: &Destination, progress: &mut Progress) -> anyhow::Result<()> {
+        let Destination { store, recipients } = to;
+        let has_key = !recipients.is_empty() || !store.recipients.is_empty();
+        anyhow::ensure!(has_key, "cannot upload to {}: {NO_KEY}", store.path);
         let state = self.taker.group.state();
         let birth = state.birth().context("the cluster is not founded yet")?;
         let bucket = BucketDirectory::open(store.clone(), birth).await?;
-        let node = &self.taker.node.name;
-        if needs_snapshots(store, recipients) {
-            let (path, keys) = (self.snapshot.path.clone(), store.recipients.clone());
-            let sealed = spawn_blocking(move || seal(&path, &keys)).await?;
-            let sealed = sealed.context("cannot encrypt a snapshot")?;
-            bucket.put((self.snapshot.time, node, SEALED_SUFFIX), sealed).await?;
+        let mut of_snapshot = Ok(());
+        if !store.recipients.is_empty() && !progress.has_snapshot {
+            of_snapshot = self.store_snapshot(&bucket, store.recipients.clone()).await;
+            progress.has_snapshot = of_snapshot.is_ok();
             // Snapshots must not displace the last backups.
-            if recipients.is_empty() {
-                return Ok(Uploaded { problem: bucket.prune(SEALED_SUFFIX).await });
+            if progress.has_snapshot && recipients.is_empty() {
+                progress.problem = bucket.prune(SEALED_SUFFIX).await;
             }
         }
-        anyhow::ensure!(!recipients.is_empty(), "cannot upload to {}: {NO_KEY}", store.path);
-        // It has a snapshot of its own, because the keys may have changed since the saved one.
+        if !recipients.is_empty() && !progress.has_backup {
+            progress.problem = self.store_backup(&bucket).await?;
+            progress.has_backup = true;
+        }
+        of_snapshot
+    }
+
+    async fn store_snapshot(
+        &self,
+        bucket: &BucketDirectory,
+        keys: Vec<String>,
+    ) -> anyhow::Result<()> {
+        let path = self.snapshot.path.clone();
+        let sealed = spawn_blocking(move || seal(&path, &keys)).await?;
+        let name = (self.snapshot.time, &self.taker.node.name, SEALED_SUFFIX);
+        bucket.put(name, sealed.context("cannot encrypt a snapshot")?).await.map(drop)
+    }
+
+    /// The backup has a snapshot of its own, because the keys may have changed since the saved one.
+    async fn store_backup(&self, bucket: &BucketDirectory) -> anyhow::Result<Option<String>> {
         let backup = async {
-            let me = self.taker.group.me();
+            let (state, me) = (self.taker.group.state(), self.taker.group.me());
             let member = own_sound_member(&mut EtcdClients::default(), &state, &me).await?;
             self.taker.take(&member, None).await
         };
         let backup = backup.await.context("cannot take a backup")?;
-        bucket.put((backup.taken_at, node, BACKUP_SUFFIX), backup.file).await?;
-        let problem = match backup.problem {
-            Some(problem) => Some(format!("the last backup is incomplete: {problem}")),
-            None => bucket.prune("").await,
-        };
-        Ok(Uploaded { problem })
+        let flaw =
+            backup.problem.as_ref().map(|why| format!("the last backup is incomplete: {why}"));
+        let (_, pruning_problem) = bucket.store(backup, &self.taker.node.name).await?;
+        Ok(flaw.or(pruning_problem))
     }
 }

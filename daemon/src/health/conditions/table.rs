@@ -425,7 +425,7 @@ pub(super) const CONDITIONS: &[Condition] = &[
         severity: Warning,
         scope: If(|state| !state.awaits_restore()),
         reads: &[Config],
-        next: "backup key backup.key",
+        next: "backup key cluster-backup.key",
         rule: backups::missing_key,
     },
     Condition {
