@@ -171,7 +171,10 @@ impl ClusterState {
         self.apply_config(at, &apply)?;
         self.inherit_operators(at, &inherited.operators);
         self.inherit_keys(inherited.kubernetes.as_ref(), cross_certificates);
-        self.backup_key = BackupKey::set_to(inherited.backup_key.clone());
+        // An admin may have replaced a leaked key already.
+        if self.backup_key().is_none() {
+            self.backup_key = BackupKey::set_to(inherited.backup_key.clone());
+        }
         self.rebuild = Some(Rebuild {
             backup: Some(Arc::new(backup.clone())),
             begun_index: at.index,

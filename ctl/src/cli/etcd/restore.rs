@@ -13,6 +13,7 @@ use muster_types::error::chain;
 
 use super::restore_view::{RestorePlanView, RestoreProgressView};
 use super::restored_nodes;
+use crate::cli::backup::source::fetch_etcd;
 use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::{ApiClient, CallError};
@@ -45,8 +46,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
     musterctl etcd restore --status")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub(crate) struct Restore {
-    /// A snapshot, etcd's `db` file or its data directory, also as gzip, zstd, zip or tar; `-` for standard input; or
-    /// `s3://BUCKET/PREFIX` for the newest upload there
+    /// A snapshot, etcd's `db` file or its data directory, also as gzip, zstd, zip or tar; `-` for standard input; a
+    /// backup of a whole cluster; or `s3://BUCKET/PREFIX` for the newest upload there that the key opens
     #[arg(value_name = "FILE", required_unless_present_any = ["status", "abort"])]
     file: Option<PathBuf>,
     /// Decrypt the backup with the private key of age in this file
@@ -110,14 +111,8 @@ impl Restore {
             let reply = if self.abort { abort(api).await? } else { status(api).await? };
             return Ok(out.show(&RestoreProgressView::from(reply))?);
         };
-        let path = if file.as_os_str() == "-" { Path::new("/dev/stdin") } else { file };
-        let copy =
-            Box::pin(crate::cli::backup::source::fetch((path, self.identity.as_deref()), api, out))
-                .await?;
-        let fetched = copy.as_ref().map_or(path, |copy| copy.path());
         let rule = ChecksumRule::from_option(self.allow_no_checksum);
-        let mut backup = EtcdBackup::open(fetched, &std::env::temp_dir(), rule)
-            .map_err(|cause| RestoreCommandError::Backup { file: file.clone(), cause })?;
+        let mut backup = Box::pin(fetch_etcd((file, self.identity.as_deref()), rule, api)).await?;
         let running = Some(status(api).await?).filter(|last| {
             last.phase() == Phase::Preparing && last.sha256 == backup.digest && !self.dry_run
         });
@@ -141,7 +136,8 @@ impl Restore {
                 &format!("{unseen}Replace all data of etcd with the backup?"),
             )?;
             upload(&mut api, &mut backup, file, &plan.source).await?;
-            (begin(&mut api, &backup, &plan, self.allow_foreign).await?, plan.silent)
+            let request = request(&backup, &plan, self.allow_foreign);
+            (api.restore_etcd("restore etcd", request).await?, plan.silent)
         };
         let mut unready = None;
         if !self.no_wait {
@@ -170,7 +166,9 @@ pub(crate) async fn restore_for_rebuild(
     if reply.phase() != Phase::Preparing || reply.sha256 != backup.digest {
         let plan = plan(api, backup, true).await?;
         upload(api, backup, name, &plan.source).await?;
-        reply = begin(api, backup, &plan, true).await?;
+        let request =
+            wire::RestoreEtcdRequest { only_in_rebuild: true, ..request(backup, &plan, true) };
+        reply = api.restore_etcd("restore etcd", request).await?;
         silent = plan.silent;
     }
     let mut display = ProgressDisplay::new();
@@ -198,19 +196,18 @@ async fn plan(
     api.plan_etcd_restore(what, request).await
 }
 
-async fn begin(
-    api: &mut ApiClient,
+fn request(
     backup: &EtcdBackup,
     plan: &wire::PlanEtcdRestoreReply,
     allow_foreign: bool,
-) -> Result<EtcdRestoreReply, CallError> {
-    let request = wire::RestoreEtcdRequest {
+) -> wire::RestoreEtcdRequest {
+    wire::RestoreEtcdRequest {
         source: plan.source.clone(),
         sha256: backup.digest.to_vec(),
         allow_foreign,
         last_id: plan.last_id,
-    };
-    api.restore_etcd("restore etcd", request).await
+        only_in_rebuild: false,
+    }
 }
 
 async fn status(api: &mut ApiClient) -> Result<EtcdRestoreReply, CallError> {

@@ -108,7 +108,8 @@ pub(crate) async fn wait_until_restorable(
     api: &mut ApiClient,
     timeout: Option<Duration>,
 ) -> Result<(), CommandFailure> {
-    until_ready(api, Patience { is_for_restore: true, ..Patience::new(api, timeout) }).await
+    let deadline = Patience::new(api, timeout).deadline;
+    until_ready(api, Patience { deadline, awaits_machines: true, is_for_restore: true }).await
 }
 
 /// Waits until the node that answers is ready. One that stays unready is no error if its API server runs: kubectl may

@@ -111,6 +111,11 @@ impl OperatorContext {
         request: wire::RestoreEtcdRequest,
     ) -> Result<wire::EtcdRestoreReply, Status> {
         let state = self.operations.before_change().await?;
+        if request.only_in_rebuild && !state.awaits_restore() {
+            return Err(Status::failed_precondition(
+                "another command has finished the rebuild meanwhile; etcd is unchanged",
+            ));
+        }
         check_charts(&state)?;
         let digest = request.sha256.try_into();
         let begin = BeginEtcdRestore {

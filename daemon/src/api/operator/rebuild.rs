@@ -1,11 +1,8 @@
 //! Operator calls that give a new cluster the backup of a lost one. The restore of etcd comes between the last two.
 
-use std::time::Duration;
-
 use futures::future::join_all;
 use muster_backup::{BackupContents, is_newer};
 use muster_messages::{OperatorMethod, operator as wire};
-use muster_poll::Poller;
 use muster_state::command::{BackedUpState, BeginRebuild, FinishRebuild, RestoredBackup};
 use muster_state::gitops::ObjectChange;
 use muster_state::{ClusterState, Command, RebuildStage, codec, rotation, view};
@@ -22,10 +19,6 @@ use crate::config::agreed;
 use crate::etcd::live_restore::check::check_readable;
 use crate::kubernetes::server_version;
 use crate::process::clock::cluster_now;
-
-/// Time for which Kubernetes waits for the running members to apply the configuration of the backup.
-const CONFIG_TIME: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Directories in etcd: of the controllers' leases, and of the API servers that the Service `kubernetes` lists.
 const CONTROLLER_LEASES: &str = "/registry/leases/kube-system";
@@ -169,7 +162,6 @@ impl OperatorContext {
             } else if !state.has_foreign_object() {
                 self.suspend_object(caller).await?;
             }
-            self.wait_for_config().await;
         }
         let finish = FinishRebuild { digest, by: caller.actor };
         self.operations.propose(Command::FinishRebuild(finish)).await?;
@@ -212,16 +204,5 @@ impl OperatorContext {
             etcd.delete(format!("{CONTROLLER_LEASES}/{unit}").as_bytes()).await?;
         }
         Ok(etcd.delete_directory(SERVER_LEASES).await?)
-    }
-
-    /// A unit keeps the settings of its first start until a rollout.
-    async fn wait_for_config(&self) {
-        let is_applied = |state: &ClusterState| {
-            let mut behind =
-                state.members().filter(|it| it.config_version < state.config_version());
-            behind.all(|member| self.operations.is_down(&member.id))
-        };
-        let poller = Poller::new(POLL_INTERVAL, CONFIG_TIME);
-        while !is_applied(&self.group.state()) && poller.next_attempt().await {}
     }
 }

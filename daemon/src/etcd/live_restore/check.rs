@@ -14,9 +14,9 @@ pub(crate) enum UnfitBackup {
     )]
     Foreign,
     #[error(
-        "the backup cannot be used: {0}; take one from after the last `pki rotate secrets`, or bootstrap a new \
-         cluster with its key as cluster.secretboxEncryptionSecret and `musterd --restore-etcd` \
-         (Muster OS: `musterctl etcd restore --allow-foreign` in the new cluster)"
+        "the backup cannot be used: {0}; take one from after the last `pki rotate secrets`, or restore it into a new \
+         cluster: a backup with `musterctl init --from-backup`, a snapshot with its key as \
+         cluster.secretboxEncryptionSecret and `musterctl etcd restore --allow-foreign`"
     )]
     Secrets(MissingSecretsKey),
     #[error(

@@ -6,6 +6,7 @@ use muster_types::etcd::EtcdGeneration;
 use muster_types::{DurationMillis, FeatureLevel, OperatorRole};
 
 use super::*;
+use crate::backup_key::tests::set;
 use crate::command::{BeginEtcdRestore, EtcdRestoreStep, FoundCluster, RestoredEtcd};
 use crate::fixtures::{
     ADMIN, OPERATOR, START, TestReplica, by, enable_kubernetes, etcd_id, found, id, install,
@@ -73,7 +74,7 @@ pub(crate) fn samples() -> [(&'static str, Command); 4] {
         ("found-rebuild", founding()),
         ("begin-rebuild", Command::BeginRebuild(Box::new(request(inherited, 1)))),
         ("finish-rebuild", finish(1)),
-        ("set-backup-key", crate::backup_key::tests::set(Some("age1sample"), true, ADMIN)),
+        ("set-backup-key", set(Some("age1sample"), true, ADMIN)),
     ]
 }
 
@@ -196,4 +197,16 @@ fn operators_return_with_their_limits_and_another_backup_replaces_them() {
     let keys: BTreeSet<_> = new.state.operators().map(|one| one.public_key).collect();
     assert_eq!(keys, [ADMIN, OWNER].map(operator_key).into());
     assert_eq!(new.state.current_revision().unwrap().files["a.yaml"], "# 2");
+}
+
+#[test]
+fn the_key_for_backups_returns_unless_the_new_cluster_has_one() {
+    let mut lost = lost();
+    lost.done(set(Some("age1old"), true, ADMIN));
+    for own in [None, Some("age1new")] {
+        let mut new = waiting();
+        new.done(set(own, false, OWNER));
+        new.done(begin(&lost.state, 1));
+        assert_eq!(new.state.backup_key(), own.or(Some("age1old")));
+    }
 }
