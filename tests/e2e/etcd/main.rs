@@ -14,6 +14,7 @@ mod live_restore;
 mod moved_founder;
 mod moves;
 mod operators;
+mod rebuild;
 mod recovery;
 mod restore;
 mod scheduled;

@@ -62,6 +62,15 @@ const UPLOAD: &str =
 const RESTORE: &str =
     concat!("etcd restore ", env!("CARGO_MANIFEST_DIR"), "/../init/backup/samples/snapshot.gz");
 
+/// No cluster of the tests waits for this backup.
+const REBUILD: &str = concat!(
+    "restore ",
+    env!("CARGO_MANIFEST_DIR"),
+    "/../init/backup/samples/cluster.backup --identity ",
+    env!("CARGO_MANIFEST_DIR"),
+    "/../init/backup/samples/cluster.identity"
+);
+
 /// Every command that calls the cluster. A call without a row fails the tests.
 pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::Version, "version", 0, &[0]),
@@ -144,6 +153,11 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::EtcdMembers, "etcd remove-member cp-9", 1, &[1]),
     row(OperatorMethod::EtcdStatus, "etcd status", 0, &[0]),
     row(OperatorMethod::EtcdSnapshot, "etcd snapshot OUT/snapshot", 0, &[0]),
+    row(OperatorMethod::SetBackupKey, "backup key OUT/backup.key --yes", 0, &[0]),
+    row(OperatorMethod::TakeBackup, "backup OUT/cluster.backup", 0, &[0]),
+    row(OperatorMethod::PlanRebuild, REBUILD, 1, &[1]),
+    row(OperatorMethod::BeginRebuild, REBUILD, 1, &[1]),
+    row(OperatorMethod::FinishRebuild, REBUILD, 1, &[1]),
     row(OperatorMethod::PlanEtcdRestore, RESTORE, 1, &[1]),
     row(OperatorMethod::UploadEtcdBackup, RESTORE, 1, &[1]),
     row(OperatorMethod::RestoreEtcd, RESTORE, 1, &[1]),

@@ -62,6 +62,9 @@ const LOCAL: &[(&str, &[i32])] = &[
     ("os free 127.0.0.1:1 --logs --yes", &[4]),
     ("os fsck 127.0.0.1:1 --yes", &[4]),
     ("discover 127.0.0.1:1", &[0]),
+    ("backup verify DIR/token --identity DIR/made-FORM/backup.key", &[1]),
+    // This cluster has no bucket.
+    ("backup list", &[1, 2]),
     ("completion bash", &[0]),
     ("config diff", &[0, 2]),
     // There is no terminal. An editor of the environment may change nothing.
