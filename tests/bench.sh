@@ -17,7 +17,7 @@ deploy/prerequisites.sh etcd-server etcd-client serf iproute2 nftables util-linu
 # For kubeadm. Debian's would replace the one of Docker's own packages.
 command -v containerd >/dev/null || deploy/prerequisites.sh containerd >&2
 deploy/kubernetes/prepare.sh >&2
-(. tests/common.sh && prepare_coredns) >&2
+(. tests/common.sh && prepare_coredns && prepare_newer_etcd && prepare_age) >&2
 cargo build --locked --release --quiet -p musterd -p musterctl -p muster-boot -p muster-bench \
   --bin musterd --bin musterctl --bin muster-init --bin bench --bin gossip-scale >&2
 # Every host has open files and sockets, and the benchmarks read all logs.

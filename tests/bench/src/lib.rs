@@ -11,6 +11,7 @@ pub mod member_view;
 pub mod peers;
 pub mod usage;
 
+mod backups;
 mod births;
 mod charts;
 mod dashboard;
@@ -128,6 +129,16 @@ pub const SECTIONS: &[BenchSection] = &[
         name: "charts",
         about: "the dry run of charts, next to Helm's",
         run: charts::run,
+    },
+    BenchSection {
+        name: "backups",
+        about: "a backup and its check, next to etcd's tools with zstd and age",
+        run: backups::run,
+    },
+    BenchSection {
+        name: "rebuilds",
+        about: "a rebuild from a backup, next to a first start",
+        run: backups::rebuilds,
     },
     BenchSection {
         name: "operators",
