@@ -28,14 +28,15 @@ script lint source '' 'format, shellcheck' lint
 tests structure source '' 'layers, import cycles, links, licences, the .proto contract' 'binary_id(=muster-structure::structure)'
 tests floods alone 'lab' 'a bounded flood of both ports' "$(e2e security floods::)"
 tests large alone 'lab newer_etcd' 'a member joins an etcd of 2 GiB' "$(e2e etcd large_member::)"
-tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients last_release' 'real Kubernetes: workloads, drains, restore' \
+tests kubernetes serial 'lab kubernetes kubernetes_clients coredns dns_clients last_release s3' 'real Kubernetes: workloads, drains, restore' \
   "$(e2e kubernetes) - $(e2e kubernetes upgrade::)"
 tests kubernetes-upgrade serial 'lab two_minors' 'four nodes, from one Kubernetes minor to the next' \
   "$(e2e kubernetes upgrade::)"
-tests headlines serial 'lab kubernetes s3 age' 'a selection: failover, a chart, GitOps with healing, a backup to S3' \
+tests headlines serial 'lab kubernetes s3 age' 'a selection: failover, a chart, GitOps with healing, a backup to S3, a rebuild' \
   "$(e2e kubernetes failover::a_dead_machine_)" \
   "$(e2e kubernetes charts::a_directory_)" \
   "$(e2e kubernetes gitops::a_cluster_follows_)" \
+  "$(e2e kubernetes rebuild::a_bucket_)" \
   "$(e2e etcd bucket::snapshots_reach_)"
 tests memory-snapshot serial 'lab guest' 'a voter in QEMU resumes from a snapshot with its memory' "$(e2e disk rollback::memory::)"
 script drivers serial '' 'the OS drivers against stand-ins' tests/drivers.sh
@@ -64,6 +65,7 @@ os_part disks 'a forgotten medium; data disks that are old, moved, missing or la
 os_part space 'a full or damaged state partition: its reserve, its repairs, backups, growth, and a reset by discard'
 os_part adopt 'maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration'
 os_part kubernetes 'a config drive, no DHCP; a pod with NFS and an encrypted XFS disk; upgrades of Kubernetes and of the OS'
+os_part rebuild 'a lost machine with Kubernetes returns from its backup, with the programs of the shared build'
 os_part secure 'Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx'
 os_part secure-install 'Secure Boot and encryption from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset'
 os_part extensions 'qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback'

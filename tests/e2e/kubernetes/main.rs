@@ -35,6 +35,7 @@ mod one_node;
 mod other_network;
 mod power_cuts;
 mod proxy;
+mod rebuild;
 mod recipes;
 mod registries;
 mod repairs;

@@ -17,13 +17,13 @@ const ISSUE: &str = "cd kube-controller-manager && openssl req -x509 -newkey ec 
                      -keyout - -days 1 -CA signing-ca.pem -CAkey ca-key.pem -addext extendedKeyUsage=clientAuth -subj";
 
 /// Copies the certificates of the worker's kubelet and kube-proxy.
-fn of_worker(cluster: &LabCluster) -> Result<Vec<String>> {
+pub(super) fn of_worker(cluster: &LabCluster) -> Result<Vec<String>> {
     let read = |file| shell(&cluster.node("worker-1").host, &format!("cat {file}"))?.success();
     ["kubelet/kubelet-client.pem", "kube-proxy/proxy-client.pem"].into_iter().map(read).collect()
 }
 
 /// Returns the status with which the API server answers a request of each certificate.
-fn statuses(cluster: &LabCluster, certificates: &[String]) -> Result<String> {
+pub(super) fn statuses(cluster: &LabCluster, certificates: &[String]) -> Result<String> {
     let (file, server) =
         (cluster.operator.dir().join("client.pem"), cluster.node("cp-1").host.ip());
     let ask = |certificate| {
