@@ -102,10 +102,12 @@ impl Bootstrap {
             until_founded(api, &token, None, deadline).await?
         };
         api.context_mut().pin(&anchor)?;
-        if self.again
-            && let Some(key) = self.first_backup_key(api.context())
-        {
-            api.context_mut().update(|description| description.owed_backup_key = Some(key))?;
+        if self.again {
+            let backup_key = self.first_backup_key(api.context());
+            api.context_mut().update(|description| {
+                description.owes_release_keys = !description.release_keys.is_empty();
+                description.owed_backup_key = backup_key.or(description.owed_backup_key.take());
+            })?;
         }
         Ok(out.show(&Founded::of(api.context(), &anchor))?)
     }

@@ -110,7 +110,12 @@ fn a_later_machine_founds_no_second_cluster_until_an_admin_rebuilds_it() {
         let second = cluster.run("bootstrap --again -o json")?.json()?["clusterId"].clone();
         cluster.until_healthy()?;
         ensure!(second != first && cluster.run("status -o json")?.json()?["clusterId"] == second);
-        Ok(())
+        // The context has given the key of `init` to the first cluster, and forgotten it.
+        let home = cluster.operator.dir().display().to_string();
+        cluster.run(&format!("backup {home}/second.backup"))?.success()?;
+        let verify =
+            format!("backup verify {home}/second.backup --identity {home}/init/backup.key");
+        cluster.run(&verify)?.success().map(drop)
     });
 }
 
