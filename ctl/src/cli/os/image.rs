@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn a_context_that_has_met_its_cluster_gives_new_machines_no_window() {
         let (cluster, dir) = (NewCluster::new("prod", 3, "admin"), tempfile::tempdir().unwrap());
-        for (path, text) in cluster.context(dir.path(), &[], None, None).unwrap() {
+        for (path, text) in cluster.context((dir.path(), dir.path()), &[], None, None).unwrap() {
             std::fs::write(path, text).unwrap();
         }
         let mut context = ClusterContext::load(dir.path(), "prod").unwrap();

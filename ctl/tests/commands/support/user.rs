@@ -96,6 +96,12 @@ impl TestUser {
     pub(crate) fn init(&self) -> Arc<MockCluster> {
         let output = self.run(&["init", "demo"]);
         assert_eq!(output.code, 0, "{output:?}");
+        // The scripts count calls, so the cluster has its key for backups already.
+        let path = self.path("config/contexts/demo/context.yaml");
+        let mut context: serde_json::Value =
+            serde_saphyr::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
+        context.as_object_mut().unwrap().remove("owedBackupKey");
+        std::fs::write(path, serde_saphyr::to_string(&context).unwrap()).unwrap();
         let read = |name: &str| std::fs::read_to_string(self.path("demo").join(name)).unwrap();
         let token = read("token").parse().unwrap();
         let operator = OperatorIdentity::from_pem(&read("operator.key")).unwrap();

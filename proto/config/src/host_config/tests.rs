@@ -147,7 +147,8 @@ fn a_patch_selects_a_machine_by_its_mac_address_or_uuid_and_may_name_it() {
 fn the_file_of_workers_has_no_secret_but_their_token() {
     let mut plan = template();
     let key = "c2VzYW1lc2VzYW1lc2VzYW1lc2VzYW1lc2VzYW1lMTI=";
-    plan.kubernetes = Some(("bundled".into(), crate::SecretText::new(key.to_owned())));
+    plan.kubernetes = Some("bundled".into());
+    plan.encryption_key = Some(crate::SecretText::new(key.to_owned()));
     let patch = "patches:\n  - {match: {name: a}, patch: {machine: {type: control-plane, token: abcdef.own}}}";
     let text = for_workers(&plan.render().replace("patches:", patch), Some("abcdef.workers"), &[]);
     assert!(![SECRET, key, "abcdef.own"].iter().any(|secret| text.contains(secret)), "{}", *text);
