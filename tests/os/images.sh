@@ -57,6 +57,11 @@ images_of() {
     programs=$MUSTER_BIN small smoke 1 --formats raw
     return
   fi
+  if [[ $1 == rebuild ]]; then
+    deploy/kubernetes/prepare.sh
+    programs=$MUSTER_BIN image rebuild 1 --formats raw --drivers virtio --components target/kubernetes
+    return
+  fi
   step 'programs for the images' prepare_emulation
   case $1 in
     image | kubernetes | secure | secure-install | platforms | released | space)
