@@ -16,6 +16,7 @@ use semver::Version;
 
 use crate::backup::{ChecksumRule, EtcdBackup};
 use crate::error::BackupError;
+use crate::sealed::compressor;
 use crate::secrets::{MissingSecretsKey, check_secrets};
 use crate::unpack::Unpacker;
 
@@ -108,7 +109,7 @@ pub fn is_newer(written: &str, own: &str) -> bool {
 }
 
 impl BackupParts {
-    /// Writes the backup. `snapshot` must have exactly `size` bytes. Needs a few MiB of memory for any size.
+    /// Writes the backup. `snapshot` must have exactly `size` bytes. Needs about 20 MiB of memory for any size.
     pub fn seal(
         &self,
         (size, snapshot): (u64, impl Read),
@@ -117,7 +118,7 @@ impl BackupParts {
     ) -> io::Result<()> {
         let recipients = Recipients::parse(recipients).map_err(io::Error::other)?;
         let encrypted = recipients.writer(BufWriter::new(to))?;
-        let mut archive = tar::Builder::new(zstd::Encoder::new(encrypted, 1)?);
+        let mut archive = tar::Builder::new(compressor(encrypted)?);
         let description = self.description.encode_to_vec();
         append(&mut archive, DESCRIPTION, description.len() as u64, &description[..])?;
         for (number, BackupUpload { description, file }) in self.uploads.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Snapshots that are compressed with zstd and encrypted with age. The stock programs open them too.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write};
 use std::path::Path;
 
 use muster_age::Recipients;
@@ -10,13 +10,24 @@ use crate::backup::{ChecksumRule, EtcdBackup};
 use crate::cluster_backup::{ClusterBackup, OpenBackupError};
 use crate::unpack::{Unpacker, seekable};
 
+/// The binary logarithm of the bytes in which zstd finds repetitions: 16 MiB, which it keeps in memory.
+const WINDOW_LOG: u32 = 24;
+
+/// etcd's free pages and old revisions repeat its data, megabytes apart. The usual window would send each copy.
+pub(crate) fn compressor<W: Write>(to: W) -> io::Result<zstd::Encoder<'static, W>> {
+    let mut encoder = zstd::Encoder::new(to, 1)?;
+    encoder.long_distance_matching(true)?;
+    encoder.window_log(WINDOW_LOG)?;
+    Ok(encoder)
+}
+
 /// Returns the sealed copy of a snapshot, as a file without a name next to it.
 pub fn seal(snapshot: &Path, recipients: &[String]) -> io::Result<File> {
     let recipients = Recipients::parse(recipients).map_err(io::Error::other)?;
     let mut sealed = tempfile::tempfile_in(snapshot.parent().unwrap_or(snapshot))?;
-    let mut writer = recipients.writer(BufWriter::new(&sealed))?;
-    zstd::stream::copy_encode(File::open(snapshot)?, &mut writer, 1)?;
-    writer.finish()?.flush()?;
+    let mut writer = compressor(recipients.writer(BufWriter::new(&sealed))?)?;
+    io::copy(&mut File::open(snapshot)?, &mut writer)?;
+    writer.finish()?.finish()?.flush()?;
     sealed.rewind()?;
     Ok(sealed)
 }
