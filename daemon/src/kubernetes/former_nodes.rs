@@ -12,13 +12,11 @@ use muster_state::command::RestoredBackup;
 use muster_types::NodeId;
 use tracing::info;
 
-fn backup(state: &ClusterState) -> Option<&RestoredBackup> {
-    state.rebuild()?.backup.as_deref()
-}
-
 /// Returns true for a Node that still has the mark of the lost cluster.
 pub(super) fn is_former(state: &ClusterState, node: &Node) -> bool {
-    backup(state).is_some_and(|backup| is_of(backup, node, |id| state.member(id).is_some()))
+    state
+        .backup_in_etcd()
+        .is_some_and(|backup| is_of(backup, node, |id| state.member(id).is_some()))
 }
 
 /// The age finds the Node of a member that was removed just before the backup, or was lost in an earlier rebuild.
@@ -37,7 +35,7 @@ pub(super) async fn detach_volumes(
 ) -> Result<(), ApiError> {
     let former = nodes.iter().filter(|node| is_former(state, node));
     let names: BTreeSet<_> = former.map(|node| node.metadata.name.as_str()).collect();
-    let Some(backup) = backup(state).filter(|_| !names.is_empty()) else { return Ok(()) };
+    let Some(backup) = state.backup_in_etcd().filter(|_| !names.is_empty()) else { return Ok(()) };
     lost_machines::detach_volumes(client, &names, backup.taken_at).await
 }
 

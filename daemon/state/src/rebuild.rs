@@ -32,6 +32,8 @@ pub struct Rebuild {
     begun_index: LogIndex,
     #[serde(rename = "finished_ms")]
     pub finished_at: Option<UnixMillis>,
+    /// The id of the restore of etcd that it has ended with.
+    restore: u64,
 }
 
 /// The progress with one backup.
@@ -47,7 +49,13 @@ pub enum RebuildStage {
 
 impl Rebuild {
     pub(super) fn of(former: ClusterId) -> Self {
-        Self { former, backup: None, begun_index: LogIndex::default(), finished_at: None }
+        Self {
+            former,
+            backup: None,
+            begun_index: LogIndex::default(),
+            finished_at: None,
+            restore: 0,
+        }
     }
 
     fn has(&self, digest: &[u8; 32]) -> bool {
@@ -64,6 +72,13 @@ impl ClusterState {
     /// Returns true while Kubernetes must not start, and no backup may be taken.
     pub fn awaits_restore(&self) -> bool {
         self.rebuild().is_some_and(|rebuild| rebuild.finished_at.is_none())
+    }
+
+    /// Returns the backup of the rebuild, until another restore of etcd. That one meets running pods, and nobody has
+    /// confirmed that the machines in its data are off.
+    pub fn backup_in_etcd(&self) -> Option<&RestoredBackup> {
+        let rebuild = self.rebuild().filter(|it| it.restore == self.last_restore_id())?;
+        rebuild.backup.as_deref()
     }
 
     /// Returns the part of the state for a backup; `None` until the authorities are installed.
@@ -198,10 +213,11 @@ impl ClusterState {
         finish: &FinishRebuild,
     ) -> Result<CommandOutcome, CommandRefusal> {
         self.authorize_actor(&finish.by, OperatorMethod::FinishRebuild)?;
+        let restore = self.last_restore_id();
         match (self.rebuild_stage(&finish.digest), &mut self.rebuild) {
             (RebuildStage::Finished, _) => Ok(CommandOutcome::Unchanged),
             (RebuildStage::Restored, Some(rebuild)) => {
-                rebuild.finished_at = Some(at.now);
+                (rebuild.finished_at, rebuild.restore) = (Some(at.now), restore);
                 Ok(CommandOutcome::Done)
             }
             _ => Err(CommandRefusal::new(

@@ -96,17 +96,20 @@ pub(crate) fn rotating(phase: usize) -> ClusterState {
     state
 }
 
-fn restore_etcd(replica: &mut TestReplica, digest: u8) {
-    let number = replica.state.last_restore_id() + 1;
-    let generation = EtcdGeneration(number.try_into().unwrap());
-    let request = BeginEtcdRestore {
-        id: number,
+fn begin_etcd(replica: &TestReplica, digest: u8) -> Command {
+    Command::RestoreEtcd(EtcdRestoreStep::Begin(BeginEtcdRestore {
+        id: replica.state.last_restore_id() + 1,
         source: id(1),
         digest: [digest; 32],
         allows_foreign: true,
         by: by(OWNER),
-    };
-    replica.done(Command::RestoreEtcd(EtcdRestoreStep::Begin(request)));
+    }))
+}
+
+fn restore_etcd(replica: &mut TestReplica, digest: u8) {
+    replica.done(begin_etcd(replica, digest));
+    let number = replica.state.last_restore_id();
+    let generation = EtcdGeneration(number.try_into().unwrap());
     let restored = RestoredEtcd { revision: 5000, previous_data: None };
     replica.done(Command::RestoreEtcd(EtcdRestoreStep::Switch {
         id: number,
@@ -135,6 +138,9 @@ fn kubernetes_waits_until_etcd_serves_the_data_of_the_same_backup() {
         assert_eq!(new.run(repeated), CommandOutcome::Unchanged);
     }
     assert_eq!(new.refused(begin(&lost, 2)).kind, RefusalKind::Conflict);
+    assert!(new.state.backup_in_etcd().is_some());
+    new.done(begin_etcd(&new, 1));
+    assert!(new.state.backup_in_etcd().is_none());
 }
 
 #[test]

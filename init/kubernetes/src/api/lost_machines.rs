@@ -43,6 +43,10 @@ pub async fn delete_pods(client: &mut KubernetesApiClient, node: &str) -> Result
         pods.push((format!("/api/v1/namespaces/{namespace}/pods/{name}"), options));
     };
     client.list(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"), keep).await?;
+    // A machine that has joined under this name since may run them.
+    if client.find_metadata(&format!("{PATH}/{node}")).await?.is_some() {
+        return Ok(());
+    }
     delete_all(client, pods).await
 }
 
