@@ -579,7 +579,7 @@ they wait"
              1. musterctl os image --config {config} -o {}.iso\n  \
              2. Boot the machines from that image: {nodes}, and any number of workers.\n  \
              3. musterctl {last}",
-            self.cluster_name
+            self.context.as_ref().unwrap_or(&self.cluster_name)
         );
         let other = format!(
             "To keep your own Linux instead, see docs/guide/install.md.\n\

@@ -21,7 +21,8 @@ fn init_writes_private_files_and_never_over_others() {
     let user = TestUser::new();
     let output = user.run(&["init", "demo", "-e", "10.0.0.1", "-o", "json"]);
     assert_eq!(output.json()["context"], "demo");
-    for file in ["node.yaml", "operator.key", "release.key", "backup.key", "token", "context.yaml"] {
+    for file in ["node.yaml", "operator.key", "release.key", "backup.key", "token", "context.yaml"]
+    {
         assert_eq!(mode(&user.path("demo").join(file)), 0o600, "{file}");
     }
     assert_eq!(

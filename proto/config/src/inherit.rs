@@ -33,6 +33,8 @@ pub struct InheritedFields {
     pub patch: String,
     /// Each as `PATH: VALUE`.
     pub left_out: Vec<String>,
+    /// The file makes each of its machines a control-plane node.
+    pub is_for_control_plane: bool,
 }
 
 /// Returns the fields of a lost machine's document that hold for its heirs. Whichever machine was encrypted is so again,
@@ -51,13 +53,16 @@ pub fn inherit(text: &str, heirs: Heirs, recovery_key: &str) -> Option<Inherited
     for (path, section) in sections.into_iter().filter_map(|path| Some((path, old.at(path)?))) {
         patch.set(path, section.clone());
     }
-    Some(InheritedFields { patch: write::document(&patch), left_out })
+    let is_for_control_plane =
+        patch.at(ROLE.path()).is_some_and(|it| to_json(it) == "control-plane");
+    Some(InheritedFields { patch: write::document(&patch), left_out, is_for_control_plane })
 }
 
-/// Patches stay as they are: each names its machines.
+/// A patch names its machines, so it keeps their names and addresses.
 fn remove_unshared(root: &mut YamlNode, heirs: Heirs) -> Vec<String> {
     // The release may be older than the backup, and nobody has said that the disks of other machines may be erased.
-    let mut paths = vec![INSTALL_IMAGE.path(), INSTALL_WIPE.path()];
+    let of_installation = [INSTALL_IMAGE.path(), INSTALL_WIPE.path()];
+    let mut paths = of_installation.to_vec();
     paths.extend([FOUNDERS.path(), HOSTNAME.path(), ADDRESSES.path()]);
     if has_needless_role(root) {
         paths.push(ROLE.path());
@@ -71,6 +76,13 @@ fn remove_unshared(root: &mut YamlNode, heirs: Heirs) -> Vec<String> {
     for path in paths {
         left_out.extend(root.at(path).map(|node| describe(path, node)));
         root.remove_at(path);
+    }
+    for item in root.items_mut(PATCHES.path()) {
+        for path in of_installation.map(|it| format!("{}.{it}", PATCH.entry().local_path())) {
+            let shown = format!("{}[].{path}", PATCHES.path());
+            left_out.extend(item.at(&path).map(|node| describe(&shown, node)));
+            item.remove_at(&path);
+        }
     }
     if is_shared && let Some(list) = root.at_mut(INTERFACES.path()).filter(|it| it.is_list()) {
         let (own, shared): (Vec<_>, _) = list.take_items().into_iter().partition(is_of_one_machine);
@@ -174,8 +186,11 @@ machine:
     #[test]
     fn a_role_stays_only_if_it_chooses_the_disks() {
         let file = "machine: {type: control-plane}
-patches: [{match: {role: control-plane}, patch: {machine: {install: {disk: /dev/sda}}}}]";
-        assert_eq!(inherited(file, Heirs::Machines).0["machine"]["type"], "control-plane");
+patches: [{match: {role: control-plane}, patch: {machine: {install: {disk: /dev/sda, wipe: true}}}}]";
+        let (patch, left_out) = inherited(file, Heirs::Machines);
+        assert_eq!(patch["machine"]["type"], "control-plane");
+        assert_eq!(patch["patches"][0]["patch"]["machine"]["install"], json!({"disk": "/dev/sda"}));
+        assert!(left_out.iter().any(|path| path == "patches[].patch.machine.install.wipe"));
     }
 
     #[test]

@@ -131,6 +131,9 @@ fn of_environment(
     let bare = |url: Option<&String>| url.map(|url| url.trim_end_matches('/').to_owned());
     let known = known
         .filter(|it| endpoint.is_none() || bare(it.endpoint.as_ref()) == bare(endpoint.as_ref()));
+    // A session token travels in the request, so it goes to no server that only the cluster names.
+    let may_pair = endpoint.is_some() || variable("AWS_SESSION_TOKEN").is_none();
+    let known = known.filter(|it| may_pair || it.endpoint.is_none());
     let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
     let (endpoint, region, authorities) = match known {
         Some(known) => (known.endpoint, known.region, known.authorities),

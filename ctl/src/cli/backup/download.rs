@@ -93,7 +93,11 @@ pub(super) async fn with_bucket<T>(
                 let server = server.rsplit('@').next().unwrap_or_default();
                 failures.push(format!("  with the credentials of {origin}, at {server}: {error}"));
             }
-            Err(error @ DownloadError::Empty(_)) => empty = Some(error),
+            Err(error @ DownloadError::Empty(_)) if failures.is_empty() => empty = Some(error),
+            // This may be another server than the one that has failed.
+            Err(DownloadError::Empty(_)) => {
+                failures.push(format!("  with the credentials of {origin}: nothing is there"));
+            }
             done => return done,
         }
     }

@@ -70,7 +70,7 @@ pub(super) async fn fetch_backup(
     mut api: Option<&mut ApiClient>,
 ) -> Result<(String, File), CommandFailure> {
     if let Some(path) = object.filter(|path| as_url(path).is_none()) {
-        let absolute = std::path::absolute(path);
+        let absolute = std::path::absolute(path).ok().filter(|_| path.as_os_str() != "-");
         return Ok((absolute.as_deref().unwrap_or(path).display().to_string(), open_file(path)?));
     }
     let found = credentials::find(object.and_then(as_url), api.as_deref_mut()).await?;

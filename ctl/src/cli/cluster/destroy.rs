@@ -66,15 +66,22 @@ impl Destroy {
 async fn keep_backup_key(cluster: &LocalCluster, store: &ContextStore) -> Result<(), LocalError> {
     let LocalCluster { directory, record, .. } = cluster;
     let key = directory.join(BACKUP_KEY);
-    let Ok(context) = store.open(Some(&record.name)) else { return Ok(()) };
-    let has_given_key = context.description.owed_backup_key.is_none() && key.exists();
-    let Some(id) = context.description.cluster_id.filter(|_| has_given_key) else { return Ok(()) };
-    record.check_removable(directory)?;
-    let mut api = ApiClient::new(context, Vec::new(), Vec::new(), ANSWER_TIMEOUT);
-    let runs = cluster.running().is_ok_and(|(running, _)| !running.is_empty());
-    if runs && matches!(has_taken_backups(&mut api).await, Ok(false)) {
+    let context = store.open(Some(&record.name)).ok();
+    let described = context.as_ref().map(|context| &context.description);
+    if !key.exists() || described.is_some_and(|it| it.owed_backup_key.is_some()) {
         return Ok(());
     }
+    let id = described.and_then(|it| it.cluster_id);
+    record.check_removable(directory)?;
+    if let Some(context) = context
+        && cluster.running().is_ok_and(|(running, _)| !running.is_empty())
+    {
+        let mut api = ApiClient::new(context, Vec::new(), Vec::new(), ANSWER_TIMEOUT);
+        if matches!(has_taken_backups(&mut api).await, Ok(false)) {
+            return Ok(());
+        }
+    }
+    let id = id.unwrap_or_else(|| muster_types::ClusterId::from_bytes(rand::random()));
     let kept = directory.with_file_name(format!("{}-{}.{BACKUP_KEY}", record.name, id.short()));
     if let Err(error) = std::fs::copy(&key, &kept) {
         return Err(LocalError::KeyNotKept(key, FileError::Write(kept, error)));

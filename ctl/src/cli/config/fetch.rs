@@ -97,7 +97,8 @@ pub(crate) async fn snapshot_store(
     api: &mut ApiClient,
     show_secrets: bool,
 ) -> Result<Option<SnapshotStore>, CallError> {
-    let current = fetch(api, "read the bucket's settings", 0, Secrets::of_option(show_secrets)).await?;
+    let current =
+        fetch(api, "read the bucket's settings", 0, Secrets::of_option(show_secrets)).await?;
     let files = current.files.into_iter().map(|file| (file.name, file.text)).collect();
     Ok(ClusterConfig::parse(&files).ok().and_then(|config| config.snapshot_store()))
 }

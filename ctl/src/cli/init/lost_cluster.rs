@@ -155,6 +155,11 @@ impl LostCluster {
             plan.recovery_key = fields.patch.contains(&public).then(|| Zeroizing::new(private));
             plan.changes.push(fields.patch);
             view.left_out = fields.left_out.iter().map(|line| sanitize(line)).collect();
+            view.notes.extend(fields.is_for_control_plane.then(|| {
+                "node.yaml is only for control-plane machines. Workers need the file of \
+                 `musterctl token create --role worker --node-config FILE`."
+                    .to_owned()
+            }));
         } else if heirs != Heirs::OtherKind {
             view.notes.push(
                 "The backup has no usable node.yaml, so the new one has no settings of the old machines. If their \

@@ -137,8 +137,11 @@ impl Restore {
             unready = restored_nodes::wait(api, timeout.unwrap_or(NODES_WAIT), &mut display).await;
             display.finish();
         }
-        if is_started && unready.is_none() && plan.stage() != RebuildStage::Finished {
-            Box::pin(super::rollout::reboot_outdated(api, timeout.unwrap_or(NODES_WAIT))).await?;
+        if is_started {
+            // Nobody has confirmed a repeated command, and a rollout would wait for the unready nodes.
+            let may_reboot = unready.is_none() && plan.stage() != RebuildStage::Finished;
+            let deadline = may_reboot.then(|| timeout.unwrap_or(NODES_WAIT));
+            Box::pin(super::rollout::reboot_outdated(api, deadline)).await?;
         }
         out.show_before_verdict(&RestoredView { plan: view, is_started, continues_gitops })?;
         unready.map_or(Ok(()), |what| Err(RestoreError::Unready(what).into()))
@@ -149,9 +152,7 @@ impl Restore {
         let context = api.context();
         let known = context.description.rebuild.as_ref();
         let of_init = known.map(|known| PathBuf::from(&known.backup));
-        // A directory of the bucket stands for the object that `init` has chosen there.
-        let is_same = |given: &&PathBuf| of_init.as_ref().is_some_and(|it| it.starts_with(given));
-        let object = self.backup.as_ref().filter(|given| !is_same(given)).cloned().or(of_init);
+        let object = self.backup.clone().or(of_init);
         let identity = self.identity.clone().or(known.map(|known| known.identity.clone()));
         object.zip(identity).ok_or_else(|| RestoreError::NoBackup(context.name.clone()))
     }

@@ -83,7 +83,7 @@ impl Render for PlanView {
         if !self.lost_nodes.is_empty() {
             let names = short_list(&self.lost_nodes);
             lines.push(format!(
-                "- Delete the Nodes {names} and their pods: no machine has that name yet."
+                "- Delete the Nodes {names} and their pods: no machine has that name yet.\n  To keep a Node, let its machine join first."
             ));
         }
         lines.push(

@@ -19,10 +19,11 @@ use crate::output::{ProgressDisplay, print_notice};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reboots the machines that need it, one after the other, and waits for them. `deadline` is the time for each.
+/// Reboots the machines that need it, one after the other, and waits for them. `deadline` is the time for each;
+/// without one it only names them.
 pub(crate) async fn reboot_outdated(
     api: &mut ApiClient,
-    deadline: Duration,
+    deadline: Option<Duration>,
 ) -> Result<(), CommandFailure> {
     let what = "ask which machines need a reboot";
     let status = api.config_status(what, ConfigStatusRequest {}).await?;
@@ -31,10 +32,12 @@ pub(crate) async fn reboot_outdated(
     else {
         return Ok(());
     };
-    print_notice(&format!(
-        "the restored configuration needs a reboot of {}; `musterctl rollout status` also shows it",
-        short_list(&nodes)
-    ));
+    let need = format!("the restored configuration needs a reboot of {}", short_list(&nodes));
+    let Some(deadline) = deadline else {
+        print_notice(&format!("{need}\ntry: musterctl config rollout"));
+        return Ok(());
+    };
+    print_notice(&format!("{need}; `musterctl rollout status` also shows it"));
     let members = api.list_members().await?.members;
     let allow_outage = super::start::control_plane_names(&members).len() < MIN_REDUNDANT;
     let start = Start::defaults(allow_outage).with_deadline(deadline);

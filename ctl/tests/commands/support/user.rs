@@ -98,7 +98,7 @@ impl TestUser {
         assert_eq!(output.code, 0, "{output:?}");
         // The scripts count calls, so the cluster has its key for backups already.
         let path = self.path("config/contexts/demo/context.yaml");
-        let mut context: serde_json::Value =
+        let mut context: Value =
             serde_saphyr::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         context.as_object_mut().unwrap().remove("owedBackupKey");
         std::fs::write(path, serde_saphyr::to_string(&context).unwrap()).unwrap();

@@ -213,7 +213,7 @@ mod tests {
             future::pending().await
         };
         let tls = Arc::new(super::super::trust::client_config(None).unwrap()).into();
-        let connector = Connector { tls, proxies: Matcher::builder().build() };
+        let connector = Connector { tls, proxies: Matcher::builder().build_lossy() };
         let request = Request::put(url).body(vec![0; SIZE].into()).unwrap();
         tokio::select! {
             answer = connector.send(request, PATIENCE) => answer,

@@ -55,10 +55,12 @@ impl Route {
         Self { base: format!("{}/{bucket}", self.base), ..self.clone() }
     }
 
-    /// Returns the route with the bucket in the name of the host; `None` for an address.
+    /// Returns the route with the bucket in the name of the host; `None` for an address, and for a short name:
+    /// `backups.storage` would be somebody's public one.
     pub(super) fn host_style(&self, bucket: &str) -> Option<Self> {
         let mut url = Url::parse(&self.base).ok()?;
-        url.set_host(Some(&format!("{bucket}.{}", url.domain()?))).ok()?;
+        let domain = url.domain().filter(|name| name.contains('.') || *name == "localhost")?;
+        url.set_host(Some(&format!("{bucket}.{domain}"))).ok()?;
         Some(Self { base: url.as_str().trim_end_matches('/').to_owned(), ..self.clone() })
     }
 
@@ -147,7 +149,8 @@ mod tests {
 
     #[test]
     fn the_bucket_goes_into_names_but_not_into_addresses() {
-        assert_eq!(at("https://a:8443").host_style("b").unwrap().url("/?x"), "https://b.a:8443/?x");
+        assert_eq!(at("https://a.c:84").host_style("b").unwrap().url("/?x"), "https://b.a.c:84/?x");
+        assert_eq!(at("http://storage:9000").host_style("backups"), None);
         assert_eq!(at("https://10.0.0.1").host_style("b"), None);
         assert!(at("https://b.example").may_name("b") && at("https://a/b/").may_name("b"));
         assert!(!at("https://b").may_name("b") && !at("https://bb.example/ab").may_name("b"));

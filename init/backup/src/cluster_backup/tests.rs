@@ -113,5 +113,7 @@ fn a_backup_of_the_first_release_with_backups_opens() {
     let BackupParts { description, uploads } = &backup.parts;
     assert_eq!((description.cluster_name.as_str(), uploads.len()), ("sample", 1));
     assert_eq!(description.operator_names, ["admin"]);
-    assert!(description.node_file.contains("clusterName") && !description.node_file.contains("token"));
+    assert!(
+        description.node_file.contains("clusterName") && !description.node_file.contains("token")
+    );
 }
