@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use muster_files::concurrent::TemporaryFile;
 use muster_files::{PRIVATE_MODE, WriteError, parent};
 
+/// Bytes of a file with keys of age.
+pub(crate) const MAX_KEY_FILE: usize = 64 << 10;
+
 /// Error of a file operation.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {

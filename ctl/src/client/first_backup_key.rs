@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use muster_messages::operator::{SetBackupKeyRequest, VersionRequest};
-use muster_poll::Poller;
 use muster_types::FeatureLevel;
 use muster_types::error::chain;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::session::GrpcClient;
-use super::{ApiClient, CallError};
 use crate::context::ClusterContext;
 use crate::output::print_notice;
 
@@ -20,29 +18,12 @@ const BACKUPS: FeatureLevel = FeatureLevel(7);
 /// The command that runs may be about something else. Without a quorum, a later call tries again.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
 enum Offer {
     Taken,
     /// Not every founder has reported its level yet.
     TooEarly,
     /// The cluster gets the key after its upgrade.
     TooOld,
-}
-
-impl ApiClient {
-    /// Waits, for the time of a call at most, until a cluster that is just starting has taken the key.
-    pub(crate) async fn deliver_backup_key(&mut self) -> Result<(), CallError> {
-        let poller = Poller::new(RETRY_INTERVAL, self.timeout());
-        let is_owed = |api: &Self| api.context().description.owed_backup_key.is_some();
-        while is_owed(self) {
-            self.fetch_version("give the cluster its key for backups").await?;
-            if is_owed(self) && !poller.next_attempt().await {
-                break;
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Leaves at least half of the time until `deadline` to the call that follows.

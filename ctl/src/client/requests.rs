@@ -1,10 +1,13 @@
 //! Requests that several commands make, and the node that a command is about. Shows nothing.
 
+use std::time::Duration;
+
 use muster_messages::hello::NodeRole;
 use muster_messages::operator::{
     HealthReply, HealthRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
     StatusReply, StatusRequest, VersionReply, VersionRequest,
 };
+use muster_poll::Poller;
 
 use super::api::ApiClient;
 use super::error::CallError;
@@ -39,6 +42,19 @@ impl ApiClient {
         let control_planes = reply.members.iter().filter(|m| m.role() == NodeRole::ControlPlane);
         self.learn(control_planes.map(|m| m.address.clone()).collect());
         Ok(reply)
+    }
+
+    /// Waits, for the time of a call at most, until a cluster that is just starting has taken its key for backups.
+    pub(crate) async fn deliver_backup_key(&mut self) -> Result<(), CallError> {
+        let poller = Poller::new(Duration::from_millis(250), self.timeout());
+        let is_owed = |api: &Self| api.context().description.owed_backup_key.is_some();
+        while is_owed(self) {
+            self.fetch_version("give the cluster its key for backups").await?;
+            if is_owed(self) && !poller.next_attempt().await {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the version and the name of the node that answers. `what` completes "cannot …".

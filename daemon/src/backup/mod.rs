@@ -3,5 +3,6 @@
 pub(crate) mod bucket;
 mod parts;
 pub(crate) mod recipients;
+pub(crate) mod server_version;
 pub(crate) mod snapshots;
 pub(crate) mod take;

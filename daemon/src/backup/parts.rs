@@ -15,8 +15,8 @@ use muster_units::releases::ReleaseStore;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use crate::backup::server_version;
 use crate::config::agreed;
-use crate::kubernetes::server_version;
 use crate::process::clock::cluster_now;
 use crate::process::version::VERSION;
 use crate::releases::uploads;

@@ -26,7 +26,6 @@ mod registration;
 mod revoked;
 mod saved_spec;
 mod secondary_address;
-pub(crate) mod server_version;
 pub(crate) mod shutdown;
 mod source;
 mod token_refresh;

@@ -88,8 +88,9 @@ mod tests {
     #[test]
     fn the_members_of_a_lost_cluster_are_denied_for_as_long_after_the_rebuild() {
         let backup = json!({"digest": vec![0; 32], "taken_ms": 0, "members": [id(6)]});
-        let rebuild =
-            json!({"former": id(9), "backup": backup, "begun_index": 1, "finished_ms": START});
+        let rebuild = json!({
+            "former": id(9), "backup": backup, "begun_index": 1, "finished_ms": START, "restore": 1,
+        });
         let rebuild = serde_json::from_value(rebuild).unwrap();
         let count = |after| lost_members(&rebuild, START.saturating_add(after)).count();
         assert_eq!([NODE_LIFETIME, 2 * NODE_LIFETIME].map(count), [1, 0]);

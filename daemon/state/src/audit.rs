@@ -3,6 +3,7 @@
 //! that none of them can evict the entries of another. A command adds one entry at most, so its log index
 //! identifies the entry.
 
+mod backups;
 mod entries;
 mod events;
 mod export;
@@ -324,7 +325,7 @@ impl ClusterState {
             Command::Recover(recover) => {
                 (recover.by, AuditAction::Recover, self.describe_recovery(recover))
             }
-            other => super::rebuild::describe(other)?,
+            other => backups::describe(other)?,
         };
         Some((actor, action, subject, true))
     }

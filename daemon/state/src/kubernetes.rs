@@ -23,9 +23,7 @@ impl ClusterState {
         enable: &EnableKubernetes,
     ) -> Result<CommandOutcome, CommandRefusal> {
         self.require_control_plane(&enable.by)?;
-        if self.awaits_restore() {
-            return Err(CommandRefusal::new(RefusalKind::Conflict, super::AWAITS_RESTORE));
-        }
+        self.refuse_until_restored()?;
         match &self.kubernetes {
             None => {
                 self.kubernetes = Some(enable.parameters.clone());

@@ -16,8 +16,8 @@ use crate::command::{
 };
 use crate::feature_level::BACKUPS;
 use crate::{
-    ApplyContext, AuditAction, AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal,
-    EtcdRestorePhase, Operator, RefusalKind, limits,
+    ApplyContext, ClusterState, CommandOutcome, CommandRefusal, EtcdRestorePhase, Operator,
+    RefusalKind, limits,
 };
 
 /// The reason why such a cluster does not work yet.
@@ -72,6 +72,18 @@ impl ClusterState {
     /// Returns true while Kubernetes must not start, and no backup may be taken.
     pub fn awaits_restore(&self) -> bool {
         self.rebuild().is_some_and(|rebuild| rebuild.finished_at.is_none())
+    }
+
+    pub(super) fn refuse_until_restored(&self) -> Result<(), CommandRefusal> {
+        if self.awaits_restore() {
+            return Err(CommandRefusal::new(RefusalKind::Conflict, AWAITS_RESTORE));
+        }
+        Ok(())
+    }
+
+    /// Returns true if the cluster's feature level has backups and rebuilds.
+    pub(super) fn has_backups(&self) -> bool {
+        self.feature_level() >= BACKUPS
     }
 
     /// Returns the backup of the rebuild, until another restore of etcd. That one meets running pods, and nobody has
@@ -133,7 +145,7 @@ impl ClusterState {
             ));
         }
         // Every founder supports the level, because it has read `cluster.rebuildOf`.
-        if self.feature_level() < BACKUPS || self.authorities().is_none() {
+        if !self.has_backups() || self.authorities().is_none() {
             let why = "not every founder has started yet; `musterctl status` shows which";
             return Err(CommandRefusal::new(RefusalKind::NotNow, why));
         }
@@ -226,26 +238,4 @@ impl ClusterState {
             )),
         }
     }
-}
-
-/// Describes a command of backups or of a rebuild for the audit log; `None` for any other.
-pub(super) fn describe(command: &Command) -> Option<(AuditActor, AuditAction, String)> {
-    Some(match command {
-        Command::SetBackupKey(set) => {
-            let subject = match set.recipient {
-                Some(_) if set.only_as_first => "the key of init",
-                Some(_) => "a new key",
-                None => "only those of cluster.backup.recipients",
-            };
-            (set.by, AuditAction::SetBackupKey, subject.to_owned())
-        }
-        Command::BeginRebuild(begin) => {
-            let time = begin.backup.taken_at.to_rfc3339();
-            let subject =
-                format!("the backup of the cluster {} at {time}", begin.cluster_id.short());
-            (begin.by, AuditAction::Rebuild, subject)
-        }
-        Command::FinishRebuild(finish) => (finish.by, AuditAction::Rebuild, "finished".to_owned()),
-        _ => return None,
-    })
 }

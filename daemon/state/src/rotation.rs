@@ -2,6 +2,8 @@
 //! member works with one phase before the next begins, so any two members always accept each other's certificates.
 //! Rollouts take the members through the phases.
 
+mod inherited;
+
 use std::collections::BTreeSet;
 use std::mem::swap;
 
@@ -12,8 +14,6 @@ use muster_pki::identity::MAX_CERTIFICATE;
 use serde::{Deserialize, Serialize};
 
 use super::codec::is_default;
-use super::command::{InheritedKubernetes, InheritedRotation, KubernetesAuthorities};
-use super::feature_level::BACKUPS;
 use super::{ClusterAuthorities, ClusterState, CommandRefusal, RefusalKind};
 
 /// Cross certificates that are kept. With the leaf they are the longest chain that a client accepts.
@@ -145,9 +145,7 @@ impl ClusterState {
         keys: &BTreeSet<RotatedKey>,
         replacement: Option<&ReplacementKeys>,
     ) -> Result<RotationPhase, CommandRefusal> {
-        if self.awaits_restore() {
-            return Err(CommandRefusal::new(RefusalKind::Conflict, super::AWAITS_RESTORE));
-        }
+        self.refuse_until_restored()?;
         let is_next = self.rotation().is_none_or(|rotation| rotation.keys == *keys);
         if is_next && keys.contains(&RotatedKey::Secrets) {
             self.check_encryption_key(replacement.and_then(|new| new.encryption_key.as_ref()))
@@ -177,7 +175,7 @@ impl ClusterState {
     fn check_encryption_key(&self, given: Option<&EncryptionKey>) -> Result<(), &'static str> {
         let present = &self.kubernetes().ok_or("this cluster runs no Kubernetes")?.encryption_key;
         // The owner of a rebuilt cluster has the key only in the backup.
-        if given.is_none() && self.rotation().is_some() && self.feature_level() >= BACKUPS {
+        if given.is_none() && self.rotation().is_some() && self.has_backups() {
             return Ok(());
         }
         let given = given.ok_or("the rotation has no key for Secrets; add --key-file")?;
@@ -245,61 +243,6 @@ impl ClusterState {
         };
         self.rotations.current = Some(KeyRotation { keys, phase, other, other_encryption_key });
         Some(phase)
-    }
-}
-
-impl ClusterState {
-    /// Returns the keys that Kubernetes' data and clients depend on; `None` without Kubernetes.
-    pub(super) fn kubernetes_for_backup(&self) -> Option<InheritedKubernetes> {
-        let of_muster = [AuthorityKind::Machine, AuthorityKind::Etcd].map(RotatedKey::Authority);
-        let rotation = self.rotation().and_then(|rotation| {
-            Some(InheritedRotation {
-                keys: rotation.keys.difference(&of_muster.into()).copied().collect(),
-                phase: rotation.phase,
-                other: rotation.other.as_ref()?.into(),
-                other_encryption_key: rotation.other_encryption_key.clone(),
-            })
-        });
-        Some(InheritedKubernetes {
-            parameters: self.kubernetes()?.clone(),
-            authorities: self.authorities()?.into(),
-            has_new_encryption_key: self.rotations.has_new_encryption_key,
-            rotation: rotation.filter(|rotation| !rotation.keys.is_empty()),
-        })
-    }
-
-    /// Takes those keys from a backup. Their rotation continues like one whose rollout was aborted.
-    pub(super) fn inherit_keys(
-        &mut self,
-        kubernetes: Option<&InheritedKubernetes>,
-        cross_certificates: &[Vec<u8>],
-    ) {
-        let kept = cross_certificates.iter().filter(|one| one.len() <= MAX_CERTIFICATE);
-        self.rotations.cross_certificates = kept.take(MAX_CROSS_CERTIFICATES).cloned().collect();
-        self.kubernetes = kubernetes.map(|inherited| inherited.parameters.clone());
-        let Some((inherited, own)) = kubernetes.zip(self.authorities.as_mut()) else { return };
-        *own = own.with(&inherited.authorities);
-        self.rotations.has_new_encryption_key = inherited.has_new_encryption_key;
-        self.rotations.current = inherited.rotation.as_ref().map(|rotation| KeyRotation {
-            keys: rotation.keys.clone(),
-            phase: rotation.phase,
-            other: Some(own.with(&rotation.other)),
-            other_encryption_key: rotation.other_encryption_key.clone(),
-        });
-    }
-}
-
-impl From<&ClusterAuthorities> for KubernetesAuthorities {
-    fn from(all: &ClusterAuthorities) -> Self {
-        let ClusterAuthorities { kubernetes, front_proxy, service_account, .. } = all.clone();
-        Self { kubernetes, front_proxy, service_account }
-    }
-}
-
-impl ClusterAuthorities {
-    fn with(&self, other: &KubernetesAuthorities) -> Self {
-        let KubernetesAuthorities { kubernetes, front_proxy, service_account } = other.clone();
-        Self { kubernetes, front_proxy, service_account, ..self.clone() }
     }
 }
 

@@ -15,8 +15,8 @@ use prost::Message as _;
 use semver::Version;
 
 use crate::backup::{ChecksumRule, EtcdBackup};
+use crate::compression::compressor;
 use crate::error::BackupError;
-use crate::sealed::compressor;
 use crate::secrets::{MissingSecretsKey, check_secrets};
 use crate::unpack::Unpacker;
 

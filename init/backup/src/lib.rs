@@ -6,6 +6,7 @@ mod backup;
 mod bolt;
 mod bucket;
 mod cluster_backup;
+mod compression;
 mod database;
 mod error;
 mod sealed;

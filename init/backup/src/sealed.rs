@@ -1,25 +1,15 @@
 //! Snapshots that are compressed with zstd and encrypted with age. The stock programs open them too.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
 use std::path::Path;
 
 use muster_age::Recipients;
 
 use crate::backup::{ChecksumRule, EtcdBackup};
 use crate::cluster_backup::{ClusterBackup, OpenBackupError};
+use crate::compression::compressor;
 use crate::unpack::{Unpacker, seekable};
-
-/// The binary logarithm of the bytes in which zstd finds repetitions: 16 MiB, which it keeps in memory.
-const WINDOW_LOG: u32 = 24;
-
-/// etcd's free pages and old revisions repeat its data, megabytes apart. The usual window would send each copy.
-pub(crate) fn compressor<W: Write>(to: W) -> io::Result<zstd::Encoder<'static, W>> {
-    let mut encoder = zstd::Encoder::new(to, 1)?;
-    encoder.long_distance_matching(true)?;
-    encoder.window_log(WINDOW_LOG)?;
-    Ok(encoder)
-}
 
 /// Returns the sealed copy of a snapshot, as a file without a name next to it.
 pub fn seal(snapshot: &Path, recipients: &[String]) -> io::Result<File> {

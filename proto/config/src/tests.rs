@@ -288,7 +288,8 @@ fn birth_fields_name_what_founders_must_agree_on() {
 
 #[test]
 fn birth_fields_are_those_that_the_table_marks() {
-    let document = parse(&template().render()).unwrap();
+    let rebuild_of = Some(muster_types::ClusterId::from_bytes([9; 32]));
+    let document = parse(&ConfigTemplate { rebuild_of, ..template() }.render()).unwrap();
     let found: BTreeSet<String> = document
         .effective(&name("a"))
         .unwrap()

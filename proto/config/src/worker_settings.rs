@@ -190,7 +190,7 @@ patches:
                       cluster.inlineManifests cluster.manifestFiles cluster.uploadedManifests \
                       cluster.allowSchedulingOnControlPlanes cluster.helmCharts cluster.addons \
                       cluster.uploadedCharts cluster.fastFailover cluster.rollouts cluster.healing \
-                      cluster.gitOps";
+                      cluster.gitOps cluster.backup";
         for field in CLUSTER_CONFIG.fields() {
             let mut known = USED.into_iter().chain(others.split(' '));
             assert!(known.any(|path| field.path().starts_with(path)), "{}", field.path());

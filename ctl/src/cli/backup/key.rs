@@ -7,7 +7,6 @@ use muster_messages::operator::SetBackupKeyRequest;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::open::MAX_KEY_FILE;
 use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::cli::parse;
@@ -46,7 +45,7 @@ impl Key {
         out: &mut Printer<'_>,
     ) -> Result<(), CommandFailure> {
         const WHAT: &str = "set the key for backups";
-        let (new_key, recipient) = match files::read(&self.file, MAX_KEY_FILE) {
+        let (new_key, recipient) = match files::read(&self.file, files::MAX_KEY_FILE) {
             Err(error) if error.is_missing() => {
                 let (private, public) = muster_age::generate_key();
                 (Some(Zeroizing::new(private)), public)

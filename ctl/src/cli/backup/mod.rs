@@ -2,6 +2,7 @@
 
 mod credentials;
 mod download;
+mod error;
 mod key;
 mod list;
 pub(super) mod open;

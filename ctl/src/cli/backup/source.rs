@@ -9,7 +9,7 @@ use muster_types::error::chain;
 
 use super::credentials;
 use super::download::{WantedObject, download};
-use super::open::{MAX_KEY_FILE, UnusableBackup};
+use super::error::UnusableBackup;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
 use crate::client::ApiClient;
 use crate::files::{self, FileError};
@@ -42,7 +42,7 @@ pub(crate) async fn fetch_etcd(
     rule: ChecksumRule,
     api: &mut ApiClient,
 ) -> Result<EtcdBackup, CommandFailure> {
-    let keys = identity.map(|file| files::read(file, MAX_KEY_FILE)).transpose()?;
+    let keys = identity.map(|file| files::read(file, files::MAX_KEY_FILE)).transpose()?;
     let (keys, scratch) = (keys.as_ref().map(|keys| keys.as_str()), env::temp_dir());
     let (location, file) = if let Some(url) = as_url(path) {
         let wanted = WantedObject { only_backups: false, cluster: None, keys };

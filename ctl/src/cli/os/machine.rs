@@ -31,9 +31,6 @@ use crate::output::print_notice;
 /// Time limit for a machine to describe itself.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Bytes of a file with recovery keys.
-const MAX_KEY_FILE: usize = 64 << 10;
-
 /// How a machine and its operator prove themselves.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct MachineAccessOptions {
@@ -64,7 +61,7 @@ pub(super) fn describe(address: SocketAddr, timeout: Duration) -> io::Result<Mac
 
 /// Opens the envelope of a disk with a file of recovery keys.
 pub(super) fn open_envelope(envelope: &str, key_file: &Path) -> Result<DiskSecret, CommandFailure> {
-    let keys = files::read(key_file, MAX_KEY_FILE)?;
+    let keys = files::read(key_file, files::MAX_KEY_FILE)?;
     let secret = DiskSecret::unwrap_with(envelope, &keys);
     Ok(secret
         .map_err(|why| OsError::RecoveryKey { path: key_file.to_owned(), why: reason(&why) })?)

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::NodeCalls;
+use crate::backup::server_version;
 use crate::disruption::LeftReleases;
 use crate::health::node_status::unit_message;
-use crate::kubernetes::server_version;
 use crate::machine::state_dir::StateDir;
 use crate::status::readiness::unit_reason;
 

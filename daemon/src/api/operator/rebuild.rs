@@ -15,9 +15,9 @@ use tonic::Status;
 use tracing::warn;
 
 use super::context::{CallContext, OperatorContext, refusal_status};
+use crate::backup::server_version;
 use crate::config::agreed;
 use crate::etcd::live_restore::check::check_readable;
-use crate::kubernetes::server_version;
 use crate::process::clock::cluster_now;
 
 /// Directories in etcd: of the controllers' leases, and of the API servers that the Service `kubernetes` lists.

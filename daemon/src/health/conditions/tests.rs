@@ -294,6 +294,11 @@ fn after_a_removal(replica: &TestReplica) -> ClusterState {
     replica.state
 }
 
+/// The others warn only with a rollout, or with a bucket.
+fn is_due_at_once(id: &str) -> bool {
+    !id.starts_with("rollout-") && id != "backup-key"
+}
+
 #[test]
 fn each_condition_is_found_and_a_sound_cluster_has_none() {
     let mut replica = TestReplica::with_etcd(3);
@@ -364,7 +369,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         ..inputs(&exposed)
     };
     for row in CONDITIONS.iter().filter(|c| c.severity == Severity::Warning && c.id != FALLBACK) {
-        assert_eq!(one(&unsound, row.id).warning, !row.id.starts_with("rollout-"), "{}", row.id);
+        assert_eq!(one(&unsound, row.id).warning, is_due_at_once(row.id), "{}", row.id);
     }
 }
 
@@ -452,9 +457,9 @@ fn without_any_answer_no_condition_is_left_out_and_none_that_needs_a_call_passes
         ..inputs(&state)
     });
     let find = |id: &str| checks.iter().find(|check| check.id == id);
-    // The cluster has neither a release nor a rollout.
+    // The cluster has neither a release nor a rollout, and is no rebuild.
     let rows = CONDITIONS.iter().filter(|row| {
-        !["release-convergence", "release-fallback", "rollout-gates"].contains(&row.id)
+        !["rebuild", "release-convergence", "release-fallback", "rollout-gates"].contains(&row.id)
     });
     for row in rows {
         let check = find(row.id).unwrap_or_else(|| panic!("{} is left out", row.id));

@@ -6,6 +6,7 @@ use muster_types::etcd::EtcdGeneration;
 use muster_types::{DurationMillis, FeatureLevel, OperatorRole};
 
 use super::*;
+use crate::Command;
 use crate::backup_key::tests::set;
 use crate::command::{BeginEtcdRestore, EtcdRestoreStep, FoundCluster, RestoredEtcd};
 use crate::fixtures::{

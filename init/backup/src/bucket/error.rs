@@ -54,7 +54,7 @@ pub enum RequestFailure {
     Connection(String, String),
     #[error(
         "the certificate of {0} is not trusted; put it or that of its authority into `ca` of the bucket's settings, \
-         or for musterctl into AWS_CA_BUNDLE"
+         or into AWS_CA_BUNDLE on your own computer"
     )]
     Untrusted(String),
     #[error(
