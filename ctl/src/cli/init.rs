@@ -1,36 +1,29 @@
 //! `init`: writes the files of a new cluster.
 
 mod lost_cluster;
+mod new_cluster;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use muster_config::{
-    ConfigDocument, ConfigError, ConfigTemplate, OperatorConfig, SecretText, merge_patch,
-};
-use muster_pki::encryption_key::EncryptionKey;
-use muster_pki::operator::OperatorIdentity;
-use muster_pki::token::Token;
+use muster_config::ConfigError;
 use muster_transport::hello::permit::BootstrapPermit;
-use muster_types::{NodeName, OperatorRole, UnixMillis};
+use muster_types::{NodeName, UnixMillis};
 use serde::Serialize;
 use serde_json::json;
 use zeroize::Zeroizing;
 
 pub(crate) use self::lost_cluster::{FromBackupOptions, LostCluster, RebuildView, free_name};
+pub(crate) use self::new_cluster::NewCluster;
 use super::context::report_context_switch;
 use super::failure::{CommandError, CommandFailure, ExitCode};
 use super::first_settings::{FirstSettings, FirstSettingsError, FirstSettingsOptions};
 use super::os::add_encryption;
 use super::parse;
 use super::release_keys::{NewReleaseKeys, ReleaseKeyChoice, ReleaseKeysError};
-use crate::clock;
-use crate::context::{
-    BACKUP_KEY, ContextError, ContextFile, ContextStore, FIRST_SETTINGS, RECOVERY_KEY, RELEASE_KEY,
-    RebuildSource, new_files,
-};
+use crate::context::{ContextError, ContextStore, FIRST_SETTINGS, RECOVERY_KEY};
 use crate::files::{self, FileError};
 use crate::output::{Printer, Render, print_notice};
 
@@ -38,9 +31,6 @@ pub(crate) const NODE_FILE: &str = "node.yaml";
 
 /// Directory beside it with the settings, for later changes.
 const SETTINGS: &str = "settings";
-
-/// Default time in which machines found a cluster by themselves.
-const BOOTSTRAP_WINDOW: Duration = Duration::from_hours(24);
 
 /// Number of founders, unless an option or a backup gives it.
 pub(crate) const DEFAULT_FOUNDERS: u8 = 3;
@@ -122,11 +112,6 @@ fn window_length(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn window_from_now(length: Duration) -> Option<Range<UnixMillis>> {
-    let now = UnixMillis::from(clock::now());
-    (!length.is_zero()).then(|| now..now.saturating_add(length))
-}
-
 /// Error of `init`. None of the cluster's files exists in that case.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InitError {
@@ -161,80 +146,7 @@ impl CommandError for InitError {
     }
 }
 
-/// New secrets and the configuration template of a cluster that does not exist yet.
-pub(crate) struct NewCluster {
-    pub(crate) template: ConfigTemplate,
-    /// Further items of `patches`, with which the template ends.
-    pub(crate) patches: String,
-    pub(crate) settings: FirstSettings,
-    /// Merge patches for the template, in their order.
-    changes: Vec<String>,
-    identity: OperatorIdentity,
-    token: Token,
-    release_keys: NewReleaseKeys,
-    /// The file of the key for backups.
-    backup_key: Option<Zeroizing<String>>,
-    /// The file of the recovery key that `changes` name.
-    recovery_key: Option<Zeroizing<String>>,
-    rebuild: Option<RebuildSource>,
-    /// Addresses at which the context looks for nodes, after its endpoints.
-    guesses: Vec<String>,
-}
-
 impl NewCluster {
-    /// Generates the secrets.
-    pub(crate) fn new(cluster_name: &str, expect: u8, operator: &str) -> Self {
-        Self::trusting(cluster_name, expect, operator, NewReleaseKeys::by_default())
-    }
-
-    fn trusting(
-        cluster_name: &str,
-        expect: u8,
-        operator: &str,
-        release_keys: NewReleaseKeys,
-    ) -> Self {
-        let (identity, token) = (OperatorIdentity::generate(), Token::generate());
-        let first = OperatorConfig {
-            name: operator.to_owned(),
-            key: identity.public_key(),
-            role: OperatorRole::Admin,
-        };
-        let template = ConfigTemplate {
-            cluster_name: cluster_name.to_owned(),
-            expect,
-            founders: Vec::new(),
-            bootstrap_window: window_from_now(BOOTSTRAP_WINDOW),
-            token: SecretText::new(token.expose().to_string()),
-            operators: vec![first],
-            mdns: true,
-            static_peers: Vec::new(),
-            kubernetes: None,
-            encryption_key: None,
-            rebuild_of: None,
-            etcd_binary: None,
-        };
-        Self {
-            template,
-            patches: String::new(),
-            settings: FirstSettings::default(),
-            changes: Vec::new(),
-            identity,
-            token,
-            release_keys,
-            backup_key: Some(muster_age::generate_key().0.into()),
-            recovery_key: None,
-            rebuild: None,
-            guesses: Vec::new(),
-        }
-    }
-
-    /// Runs Kubernetes from this directory, with a new key for its Secrets.
-    pub(crate) fn set_kubernetes(&mut self, binaries: Option<PathBuf>) {
-        let key = || SecretText::new(EncryptionKey::generate().expose().to_string());
-        self.template.encryption_key = binaries.is_some().then(key);
-        self.template.kubernetes = binaries;
-    }
-
     /// Also trusts the keys that have signed the releases of a lost cluster. Returns a note if not all fit.
     pub(crate) fn trust_releases_of(&mut self, lost: &LostCluster) -> Option<String> {
         let left_out = self.release_keys.inherit(&lost.description.release_keys);
@@ -242,34 +154,6 @@ impl NewCluster {
             let keys = muster_types::text::sanitize(&left_out.join(", "));
             format!("These release keys are no longer trusted, unless cluster.releases.keys names them: {keys}")
         })
-    }
-
-    /// Returns the files of the private keys that stay in `directory`, beside `node.yaml`.
-    pub(crate) fn key_files(&self, directory: &Path) -> Vec<(PathBuf, Zeroizing<String>)> {
-        let keys = [(BACKUP_KEY, &self.backup_key), (RECOVERY_KEY, &self.recovery_key)];
-        keys.into_iter()
-            .filter_map(|(name, key)| Some((directory.join(name), key.clone()?)))
-            .collect()
-    }
-
-    /// Returns the addresses and names by which the nodes find each other, as far as `node.yaml` has them for all.
-    fn peers(&self) -> Result<Vec<String>, ConfigError> {
-        let document = ConfigDocument::parse_without_token(&self.document()?)?;
-        let config = document.effective(&"any".parse().expect("a node name"))?;
-        let domain =
-            config.discovery.dns.map(|dns| format!("{}:{}", dns.domain, config.network.port));
-        Ok(config.discovery.static_peers.into_iter().chain(domain).collect())
-    }
-
-    /// Renders `node.yaml` and checks it with the parser that nodes use.
-    pub(crate) fn document(&self) -> Result<Zeroizing<String>, ConfigError> {
-        let mut text = Zeroizing::new([self.template.render().as_str(), &self.patches].concat());
-        for patch in self.changes.iter().map(String::as_str).chain(self.settings.node_patch()) {
-            let patched = merge_patch(&[(String::new(), text.to_string())].into(), patch)?;
-            text = patched.into_values().collect::<String>().into();
-        }
-        let check = |text: &str| text.parse::<Token>().map(drop).map_err(|e| e.to_string());
-        ConfigDocument::parse(&text, &check).map(|_| text)
     }
 
     /// Writes these files, and the settings: for the owner in `directory`, and for the cluster in the context that will meet it.
@@ -295,40 +179,6 @@ impl NewCluster {
             &all.iter().map(|(path, text)| (path.clone(), text.as_bytes())).collect::<Vec<_>>(),
         )?;
         Ok(copies.iter().try_for_each(|copy| self.settings.write(copy))?)
-    }
-
-    /// Returns the files of a context in `directory`. `home` has `node.yaml`. At most one context of a cluster has
-    /// `bootstrap`.
-    pub(crate) fn context(
-        &self,
-        (directory, home): (&Path, &Path),
-        endpoints: &[String],
-        local: Option<PathBuf>,
-        bootstrap: Option<BootstrapPermit>,
-    ) -> Result<Vec<(PathBuf, Zeroizing<String>)>, ContextError> {
-        let backup_key = self.backup_key.as_ref();
-        let description = ContextFile {
-            format: crate::context::FORMAT,
-            cluster_name: self.template.cluster_name.clone(),
-            operator: self.template.operators[0].name.clone(),
-            endpoints: endpoints.to_vec(),
-            learned: self.guesses.clone(),
-            cluster_id: None,
-            local,
-            bootstrap,
-            release_keys: self.release_keys.trusted.clone(),
-            owes_release_keys: true,
-            owed_backup_key: backup_key.and_then(|key| muster_age::public_key_of(key)),
-            backup_key_file: backup_key
-                .and_then(|_| std::path::absolute(home.join(BACKUP_KEY)).ok()),
-            rebuild: self.rebuild.clone(),
-            unknown: std::collections::BTreeMap::new(),
-        };
-        let mut files = new_files(directory, &description, &self.identity, &self.token)?;
-        files.extend(
-            self.release_keys.private.clone().map(|key| (directory.join(RELEASE_KEY), key)),
-        );
-        Ok(files)
     }
 }
 
@@ -436,8 +286,8 @@ impl InitOptions {
     fn window(&self, expect: u8, machines: usize) -> Option<Range<UnixMillis>> {
         // That many machines could found a cluster on each side of a partition.
         let is_large = self.founders.is_empty() && machines >= 2 * usize::from(expect);
-        let default = if is_large { Duration::ZERO } else { BOOTSTRAP_WINDOW };
-        window_from_now(self.bootstrap_window.unwrap_or(default))
+        let default = if is_large { Duration::ZERO } else { new_cluster::BOOTSTRAP_WINDOW };
+        new_cluster::window_from_now(self.bootstrap_window.unwrap_or(default))
     }
 
     /// Writes the context of a new cluster, and the files that `documents` returns by their names.
@@ -594,6 +444,10 @@ they wait"
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::BACKUP_KEY;
+    use crate::context::RebuildSource;
+    use muster_config::ConfigDocument;
+    use muster_config::merge_patch;
 
     fn init(name: &str, out: PathBuf) -> Init {
         Init {
