@@ -237,10 +237,18 @@ async fn writes_that_wait_together_share_a_commit() {
         let key = n.to_be_bytes().to_vec();
         vec![StoreChange::Put { table: StoreTable::Meta, key, value: vec![7; 100] }]
     };
-    futures::future::join_all((0..64).map(|n| writer.write(put(n)))).await;
+    // The writes arrive while the first commit waits, however fast the disk is.
+    let mut writes: Vec<_> = (0..32).map(|n| Box::pin(writer.write(put(n)))).collect();
+    {
+        let _busy = writer.committing.lock().unwrap();
+        for write in &mut writes {
+            assert!(futures::FutureExt::now_or_never(write).is_none());
+        }
+    }
+    futures::future::try_join_all(writes).await.unwrap();
     let sequence = writer.get(StoreTable::Meta, b"sequence").unwrap().unwrap();
     let commits = u64::from_be_bytes(sequence.try_into().unwrap());
-    assert!(commits < 16, "{commits} commits for 64 writes");
+    assert!(commits <= 2, "{commits} commits for 32 writes");
 }
 
 /// Creates a store with two snapshots, of entries 0 to 4 and 0 to 9; returns their paths, oldest
