@@ -17,7 +17,8 @@ serving() {
   [ "$main" != 0 ] || return 0
   sockets=$(ss -Hlunp) || return 0
   for id in $main $(pgrep -P "$main"); do
-    case $sockets in *"pid=$id,"*) echo "$id" ;; esac
+    # muster-init holds the port of DNS while no musterd runs.
+    case $sockets in *"\"muster-init\",pid=$id,"*) ;; *"pid=$id,"*) echo "$id" ;; esac
   done
 }
 

@@ -3,13 +3,14 @@
 //!
 //! `muster-init` (the program of this crate) starts the `musterd` of one slot and watches it. `musterd`
 //! installs releases, asks for a switch and confirms it with [`BootSlots`]. They share one file, the boot record.
-//! [`step()`] decides what is started. No code here knows other machines.
+//! [`step()`] decides what is started. [`keeper`] lets units outlive `musterd`. No code here knows other machines.
 
 mod death_signal;
 mod digest;
 mod directory;
 mod environment;
 mod heartbeat;
+pub mod keeper;
 mod lineage;
 mod record;
 mod record_file;

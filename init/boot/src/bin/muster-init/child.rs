@@ -3,13 +3,14 @@
 use std::io::{self, ErrorKind};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use muster_boot::{BootEvent, BootSlot, PLANNED_RESTART};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::kept::KeptItems;
 use crate::report::report;
 use crate::signals::SignalHandlers;
 use crate::watchdog::{CHECK_INTERVAL, ProcessSample, Watchdog};
@@ -52,14 +53,16 @@ pub(crate) fn run(
     command: &mut Command,
     (slot, limit): (BootSlot, Option<Duration>),
     signals: &mut SignalHandlers,
+    kept: &mut KeptItems,
     is_confirmed: impl Fn() -> bool,
 ) -> io::Result<ChildExit> {
     let started = Instant::now();
     // They would be those of the program before.
     signals.take_heartbeat()?;
     signals.take_reprieve()?;
-    let mut child = match command.spawn() {
-        Ok(child) => child,
+    // `kept` reaps all children.
+    let child = match command.spawn() {
+        Ok(child) => Pid::from_child(&child),
         Err(error) => return Ok(not_started(slot, command, &error)),
     };
     let mut until = limit.map(|limit| started + limit);
@@ -68,15 +71,22 @@ pub(crate) fn run(
     let mut watchdog = None;
     let mut next_check = started + CHECK_INTERVAL;
     loop {
-        if let Some(status) = child.try_wait()? {
+        if let Some(status) = kept.serve(Some(child))? {
             return Ok(end_of(slot, status, is_requested, started.elapsed()));
         }
         if Instant::now() >= next_check {
             next_check = Instant::now() + CHECK_INTERVAL;
             if signals.take_heartbeat()? {
                 watchdog = Some(Watchdog::default());
-            } else if !is_requested && watchdog.as_mut().is_some_and(|dog| hangs(dog, &child)) {
-                return kill_hung(&mut child, slot, started.elapsed());
+            } else if !is_requested && watchdog.as_mut().is_some_and(|dog| hangs(dog, child)) {
+                report("musterd hangs; killing it");
+                let ran = started.elapsed();
+                let is_requested = stop(child, Signal::KILL, signals, kept)?;
+                return Ok(if is_requested {
+                    ChildExit::Requested { code: 0 }
+                } else {
+                    hung(slot, ran)
+                });
             }
         }
         if signals.take_reprieve()? {
@@ -87,7 +97,7 @@ pub(crate) fn run(
         if left.is_some_and(|left| left.is_zero()) {
             if !is_confirmed() {
                 let ran = started.elapsed();
-                let is_requested = stop(&mut child, signals)?;
+                let is_requested = stop(child, Signal::TERM, signals, kept)?;
                 return Ok(if is_requested {
                     ChildExit::Requested { code: 0 }
                 } else {
@@ -95,50 +105,57 @@ pub(crate) fn run(
                 });
             }
             until = None;
-        } else if let Some(signal) = signals.wait(Some(left.unwrap_or(pause).min(pause)))? {
+        } else if let Some(signal) = signals.wait(Some(left.unwrap_or(pause).min(pause)), kept)? {
             // The service manager has a time limit of its own.
             (is_requested, until) = (true, None);
-            send(&child, signal);
+            send(child, signal);
         }
     }
 }
 
-fn hangs(watchdog: &mut Watchdog, child: &Child) -> bool {
-    let sample = ProcessSample::of(Pid::from_child(child).as_raw_nonzero().get());
+fn hangs(watchdog: &mut Watchdog, child: Pid) -> bool {
+    let sample = ProcessSample::of(child.as_raw_nonzero().get());
     sample.is_some_and(|sample| watchdog.on_silence(&sample))
 }
 
-/// Ends a program that would not handle a signal. That counts as a crash.
-fn kill_hung(child: &mut Child, slot: BootSlot, ran: Duration) -> io::Result<ChildExit> {
-    report("musterd hangs; killing it");
-    child.kill()?;
-    child.wait()?;
+/// The end of a program that would not handle a signal. That counts as a crash.
+fn hung(slot: BootSlot, ran: Duration) -> ChildExit {
     let code = u8::try_from(KILLED + Signal::KILL.as_raw()).unwrap_or(u8::MAX);
     let reason = format!("it hung after {} s", ran.as_secs());
-    Ok(ChildExit::Failed { code, event: BootEvent::Ended { slot, ran, reason, is_final: false } })
+    ChildExit::Failed { code, event: BootEvent::Ended { slot, ran, reason, is_final: false } }
 }
 
-/// Stops a program whose time is up. Returns true if `muster-init` was asked to stop meanwhile.
-fn stop(child: &mut Child, signals: &mut SignalHandlers) -> io::Result<bool> {
+/// Ends a program with this signal, and later with SIGKILL. Returns true if `muster-init` was asked to stop meanwhile.
+fn stop(
+    child: Pid,
+    signal: Signal,
+    signals: &mut SignalHandlers,
+    kept: &mut KeptItems,
+) -> io::Result<bool> {
     let until = Instant::now() + GRACE_PERIOD;
     let mut is_requested = false;
-    send(child, Signal::TERM);
-    while child.try_wait()?.is_none() {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            child.kill()?;
-            child.wait()?;
-        } else {
-            is_requested |= signals.wait(Some(left))?.is_some();
+    send(child, signal);
+    while kept.serve(Some(child))?.is_none() {
+        let left = Some(until.saturating_duration_since(Instant::now()));
+        let left = left.filter(|left| !left.is_zero());
+        if left.is_none() {
+            send(child, Signal::KILL);
         }
+        is_requested |= signals.wait(left, kept)?.is_some();
     }
     Ok(is_requested)
 }
 
-/// Sends a signal. The child was not waited for, so its id belongs to no other process.
-fn send(child: &Child, signal: Signal) {
+/// Sends a signal. The child was not reaped, so its id belongs to no other process.
+fn send(child: Pid, signal: Signal) {
     // It fails only if the child has just ended.
-    kill_process(Pid::from_child(child), signal).ok();
+    kill_process(child, signal).ok();
+}
+
+/// Returns true for a signal, a panic (101) and a task that has ended (`EX_SOFTWARE`). With any other code `musterd` has
+/// stopped itself.
+pub(crate) fn is_crash(code: u8) -> bool {
+    i32::from(code) > KILLED || matches!(code, 70 | 101)
 }
 
 fn timed_out(slot: BootSlot, ran: Duration) -> ChildExit {

@@ -2,9 +2,10 @@
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use muster_boot::keeper::wire::{PROBE, TAKES_OVER};
 use muster_boot::{
     BootAction, BootEvent, BootFacts, BootRecord, BootSlot, Digest, IMAGE_SLOT, InitEnvironment,
     OTHER_IMAGE, SlotDirectory, SlotError, kill_with_parent, state_format, step,
@@ -13,6 +14,7 @@ use muster_types::error::chain;
 
 use crate::args::GuardArgs;
 use crate::child::{self, ChildExit, NOT_STARTED, UNFIT};
+use crate::kept::KeptItems;
 use crate::report::report;
 use crate::signals::SignalHandlers;
 
@@ -22,8 +24,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Attempts to read a file, [`PAUSE`] apart. After the last one the file counts as damaged.
 const READ_ATTEMPTS: u32 = 10;
 
-/// Time limit of `musterd --check`.
+/// Time limit of a run that does not serve.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Crashes in a row at which the units are stopped: `musterd` does not come back to supervise them.
+const MAX_CRASHES: u32 = 5;
+
+/// Running time after which a crash does not continue the row.
+const STABLE_AFTER: Duration = Duration::from_mins(1);
 
 /// The purpose of a start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +39,8 @@ enum RunMode {
     Serve,
     /// `musterd --check`, which changes nothing.
     Check,
+    /// Asks whether the program can take over units.
+    Probe,
 }
 
 /// The guard of one `musterd`.
@@ -39,6 +49,9 @@ pub(crate) struct BootGuard {
     args: GuardArgs,
     slots: SlotDirectory,
     signals: SignalHandlers,
+    kept: KeptItems,
+    /// Crashes in a row, in this process.
+    crashes: u32,
     /// The slot that Muster OS has booted. Another one needs a reboot.
     image: Option<BootSlot>,
 }
@@ -47,12 +60,19 @@ impl BootGuard {
     pub(crate) fn new(args: GuardArgs) -> io::Result<Self> {
         let slots = SlotDirectory::of(&args.state_dir);
         let image = std::env::var(IMAGE_SLOT).ok().and_then(|slot| slot.parse().ok());
-        Ok(Self { args, slots, signals: SignalHandlers::install()?, image })
+        let signals = SignalHandlers::install()?;
+        Ok(Self { args, slots, signals, kept: KeptItems::new()?, crashes: 0, image })
     }
 
     /// Runs programs until one ends without a successor, or until a signal asks to stop. Returns the exit
-    /// code.
+    /// code, once no unit is left.
     pub(crate) fn run(mut self) -> io::Result<u8> {
+        let code = self.run_programs()?;
+        self.kept.release_all()?;
+        Ok(code)
+    }
+
+    fn run_programs(&mut self) -> io::Result<u8> {
         let mut action = self.decide(BootEvent::Start, true);
         let mut code = 0;
         // The first accepted release that has failed, with its exit code.
@@ -67,7 +87,7 @@ impl BootGuard {
                 report(&format!("the machine is to boot slot {image}"));
                 return Ok(OTHER_IMAGE);
             }
-            action = match self.run_slot(slot, limit, RunMode::Serve)? {
+            action = match self.serve(slot, limit)? {
                 ChildExit::Requested { code } => return Ok(code),
                 ChildExit::Restart => {
                     given_up = None;
@@ -84,12 +104,21 @@ impl BootGuard {
                         }
                         given_up.get_or_insert((slot, code));
                     }
-                    let next = self.decide(event, limit.is_some() && !is_accepted);
-                    if let BootAction::Run { slot, .. } = next {
-                        report(&format!("{failure}; next is slot {slot}"));
+                    let starts_again = self.count_crash(code, &event);
+                    let mut next = self.decide(event, limit.is_some() && !is_accepted);
+                    if next == BootAction::Exit && starts_again {
+                        given_up = None;
+                        next = self.decide(BootEvent::Start, true);
+                    }
+                    if let BootAction::Run { slot: next_slot, .. } = next {
+                        report(&format!("{failure}; next is slot {next_slot}"));
+                        // The way in which the failed release has started them may be the fault.
+                        if next_slot != slot && self.kept.has_unit_of(slot) {
+                            self.kept.release_all()?;
+                        }
                         // A fault of the machine that passes in the pause would be blamed on the accepted release.
                         let pause = if is_accepted { Duration::ZERO } else { PAUSE };
-                        if self.signals.wait(Some(pause))?.is_some() {
+                        if self.signals.wait(Some(pause), &self.kept)?.is_some() {
                             return Ok(0);
                         }
                     } else if is_unusable {
@@ -105,6 +134,30 @@ impl BootGuard {
             record.is_ok_and(|it| it.good() == slot && it.earlier_musterd(slot).is_none())
         };
         Ok(given_up.filter(|(slot, _)| is_undone(*slot)).map_or(code, |(_, code)| code))
+    }
+
+    /// Runs a slot's `musterd` as the node. One that cannot take over the units finds none.
+    fn serve(&mut self, slot: BootSlot, limit: Option<Duration>) -> io::Result<ChildExit> {
+        if !self.kept.is_empty() {
+            match self.run_slot(slot, Some(CHECK_TIMEOUT), RunMode::Probe)? {
+                ChildExit::Failed { code: TAKES_OVER, .. } => {}
+                ChildExit::Requested { .. } => return Ok(ChildExit::Requested { code: 0 }),
+                ChildExit::Failed { .. } | ChildExit::Restart => {
+                    report(&format!(
+                        "musterd in slot {slot} cannot take over the units; stopping them"
+                    ));
+                    self.kept.release_all()?;
+                }
+            }
+        }
+        self.run_slot(slot, limit, RunMode::Serve)
+    }
+
+    /// Returns true if this process starts `musterd` again. If the service manager did that, the units would end.
+    fn count_crash(&mut self, code: u8, event: &BootEvent) -> bool {
+        let BootEvent::Ended { ran, .. } = event else { return false };
+        self.crashes = if *ran < STABLE_AFTER { self.crashes + 1 } else { 1 };
+        self.kept.is_used && child::is_crash(code) && self.crashes < MAX_CRASHES
     }
 
     fn is_good(&self, slot: BootSlot) -> bool {
@@ -198,13 +251,18 @@ impl BootGuard {
         };
         let mut command = Command::new(&program);
         command.args(&self.args.arguments).envs(environment.variables());
-        command.args((mode == RunMode::Check).then_some("--check"));
+        match mode {
+            RunMode::Serve => command.stdin(self.kept.input_for(slot)?),
+            RunMode::Check => command.arg("--check"),
+            // An older program would print its usage.
+            RunMode::Probe => command.arg(PROBE).stderr(Stdio::null()),
+        };
         kill_with_parent(&mut command);
         let slots = &self.slots;
         // An unreadable record is no reason to kill a program that may be confirmed.
         let is_confirmed =
             || mode == RunMode::Serve && !slots.read().is_ok_and(|record| record.is_on_trial(slot));
-        child::run(&mut command, (slot, limit), &mut self.signals, is_confirmed)
+        child::run(&mut command, (slot, limit), &mut self.signals, &mut self.kept, is_confirmed)
     }
 }
 

@@ -1,9 +1,11 @@
 //! `muster-init` starts the `musterd` of the chosen slot, and returns to the last good one when a new release
-//! fails. It does nothing else, so that it rarely needs a new version.
+//! fails. It keeps the units and sockets of one `musterd` for the next. It does nothing else, so that it rarely needs a
+//! new version.
 
 mod args;
 mod child;
 mod guard;
+mod kept;
 mod report;
 mod signals;
 mod watchdog;

@@ -1,6 +1,7 @@
 //! Signals that `muster-init` waits for: the end of its child, its heartbeats, and requests to stop.
 
 use std::io::{self, ErrorKind, Read as _};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -49,13 +50,18 @@ impl SignalHandlers {
         drain(&mut self.reprieves)
     }
 
-    /// Waits for a signal. Returns the one that asks to stop; `None` if a child has ended, or if the time is
-    /// up. May return `None` too early.
-    pub(crate) fn wait(&mut self, limit: Option<Duration>) -> io::Result<Option<Signal>> {
+    /// Waits for a signal. Returns the one that asks to stop; `None` if a child has ended, if `other` is readable, or if
+    /// the time is up. May return `None` too early.
+    pub(crate) fn wait(
+        &mut self,
+        limit: Option<Duration>,
+        other: &impl AsFd,
+    ) -> io::Result<Option<Signal>> {
         let limit = limit.map(Timespec::try_from).transpose().map_err(io::Error::other)?;
         // Heartbeats and reprieves interrupt the call.
         let mut polled: Vec<_> =
             self.sockets.iter().map(|(_, socket)| PollFd::new(socket, PollFlags::IN)).collect();
+        polled.push(PollFd::new(other, PollFlags::IN));
         match poll(&mut polled, limit.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
