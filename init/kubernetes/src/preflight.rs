@@ -218,18 +218,22 @@ fn runtime_problems(host: &KubernetesHost, network: &ClusterNetwork) -> Vec<Stri
 /// Returns the ports of the units and of the API endpoint that other programs use.
 pub fn port_problems(role: Role, network: &ClusterNetwork) -> Vec<String> {
     let mut found = unit_port_problems(role, network);
-    found.extend(port_problem("the API endpoint", LOCAL_ENDPOINT.port()));
+    if !crate::kept_sockets::is_waiting(LOCAL_ENDPOINT) {
+        found.extend(port_problem("the API endpoint", LOCAL_ENDPOINT.port()));
+    }
     found
 }
 
 /// The same for a `musterd` whose API endpoint already listens.
 pub fn unit_port_problems(role: Role, network: &ClusterNetwork) -> Vec<String> {
     let ports = units::of_node(role, network)
+        .filter(|unit| !muster_units::supervisor::keeper::is_unclaimed(unit.name.as_str()))
         .flat_map(|unit| unit.ports.iter().map(|port| (unit.name.as_str(), *port)));
     ports.filter_map(|(unit, port)| port_problem(unit, port)).collect()
 }
 
-fn port_problem(unit: &str, port: u16) -> Option<String> {
+/// Returns the reason why a unit could not listen on this port.
+pub fn port_problem(unit: &str, port: u16) -> Option<String> {
     let error = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).err()?;
     Some(format!(
         "{unit} needs TCP port {port} ({error}): stop the program that `musterctl netstat --listening -n all` shows"

@@ -1,102 +1,65 @@
-//! One child process, spawned and waited for by its own operating system thread.
+//! One process, spawned and waited for by its own operating system thread.
 //!
-//! A child must not outlive this process, however this process ends: a left-over etcd would block
-//! the ports and the data of the next one. So the kernel kills it with us (`PR_SET_PDEATHSIG`).
-//! That signal fires when the *thread* that spawned the child ends, and the runtime's threads come
-//! and go. Therefore the spawning thread also waits for the child, and ends before it only if the
-//! whole process does. Signals go through a pidfd, which cannot refer to another process that
-//! reuses the pid.
+//! A process must not outlive its parent, however that ends: a left-over etcd would block the ports and the data of the
+//! next one. So the kernel kills it then (`PR_SET_PDEATHSIG`). The parent is `muster-init` if that keeps units.
+//! Otherwise it is the spawning *thread*, and the runtime's threads come and go. Therefore that thread also waits for the
+//! child. Signals go through a pidfd, which cannot refer to another process that reuses the pid.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fmt;
-use std::io::{self, PipeReader, Read};
+use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::PathBuf;
-use std::process::{self, ExitStatus, Stdio};
-use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{self, ExitStatus};
+use std::sync::mpsc::Receiver;
 use std::thread;
 use std::time::Duration;
 
+use muster_boot::keeper::{self, Keeper, KeptProcess};
 use muster_boot::kill_with_parent;
+use muster_types::error::chain;
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::mpsc;
+use tracing::warn;
 
+use super::command::{CommandSpec, StartCheck, StartRefusal, TakeoverCheck};
 use super::lifeline::Lifeline;
-use super::privileges::{Privileges, limit_writes};
+use super::start_note::StartNote;
 use super::step::ProcessExit;
-use crate::logs::{LastLines, LogWriter, ProcessLog};
-
-/// Number of last output lines reported with an exit.
-const LAST_LINES: usize = 20;
+use super::{kept, output};
+use crate::logs::{LogWriter, ProcessLog};
 
 /// Time limit for draining the log after the process exited: a grandchild may hold the other end
 /// of the pipe open indefinitely.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The command to run. The environment is exactly this one; nothing is inherited.
-#[derive(Clone, PartialEq, Eq)]
-pub struct CommandSpec {
-    /// Absolute path of the executable.
-    pub program: PathBuf,
-    /// Visible to every user of the machine: never put a secret here.
-    pub arguments: Vec<OsString>,
-    /// Visible to root and the process's user only.
-    pub environment: BTreeMap<OsString, OsString>,
-    /// Working directory.
-    pub directory: PathBuf,
-    pub privileges: Privileges,
-    /// The only directories in which it may change anything. `None` leaves that to its privileges.
-    pub writable: Option<Vec<PathBuf>>,
-}
-
-impl fmt::Debug for CommandSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, arguments, .. } = self;
-        f.debug_struct("CommandSpec")
-            .field("program", program)
-            .field("arguments", arguments)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Reason for refusing a start. Final until another command is requested, except for the last one.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StartRefusal {
-    /// The data that the process must continue from is gone.
-    #[error("{0}")]
-    DataLost(String),
-    /// Anything else.
-    #[error("{0}")]
-    Forbidden(String),
-    /// Time may resolve it: the start is tried again soon. Not final.
-    #[error("{0}")]
-    NotYet(String),
-}
-
-/// Check that runs before every start, restarts included. May read and write files, and adapt the
-/// command to the program that it finds.
-pub type StartCheck = Arc<dyn Fn(&mut CommandSpec) -> Result<(), StartRefusal> + Send + Sync>;
-
 /// Events from the child's thread, in this order: one of the first three, then `Exited` after
-/// `Spawned`.
+/// `Spawned`. An inherited process has only the last two, in any order.
 pub(super) enum ChildEvent {
     Spawned(Child),
     NotSpawned(io::Error),
     Refused(StartRefusal),
-    Exited { exit: ProcessExit, last_lines: Vec<String> },
+    /// What has changed since its start.
+    Compared(Vec<String>),
+    Exited {
+        exit: ProcessExit,
+        last_lines: Vec<String>,
+    },
 }
 
-/// A running child. Dropping it kills the process.
+/// A running process. Dropping it kills the process, unless `muster-init` keeps that.
 pub(super) struct Child {
     pub(super) pid: u32,
     fd: OwnedFd,
+    is_kept: bool,
     _lifeline: Option<Lifeline>,
 }
 
 impl Child {
+    fn kept(process: &KeptProcess) -> io::Result<Self> {
+        let fd = process.pidfd.try_clone()?;
+        Ok(Self { pid: process.pid, fd, is_kept: true, _lifeline: None })
+    }
+
     /// Sends a signal. It is no error if the process has already exited.
     pub(super) fn signal(&self, signal: Signal) {
         rustix::process::pidfd_send_signal(&self.fd, signal).ok();
@@ -105,7 +68,9 @@ impl Child {
 
 impl Drop for Child {
     fn drop(&mut self) {
-        self.signal(Signal::KILL);
+        if !self.is_kept {
+            self.signal(Signal::KILL);
+        }
     }
 }
 
@@ -115,68 +80,130 @@ impl fmt::Debug for Child {
     }
 }
 
+fn on_thread(body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    thread::Builder::new().name("child".to_owned()).spawn(body).map(drop)
+}
+
 /// Runs the start check, starts the command in its own process group and waits for its exit, all
 /// on a new thread.
 pub(super) fn launch(
+    unit: &'static str,
     mut command: CommandSpec,
     start_check: Option<StartCheck>,
     log: ProcessLog,
     events: mpsc::Sender<ChildEvent>,
 ) -> io::Result<()> {
-    let body = move || {
+    on_thread(move || {
+        let checked = start_check.map_or(Ok(()), |start_check| start_check(&mut command));
+        let last = match checked {
+            Ok(()) => run(unit, command, &log, &events).unwrap_or_else(ChildEvent::NotSpawned),
+            Err(StartRefusal::NotYet(reason)) => ChildEvent::NotSpawned(io::Error::other(reason)),
+            Err(refusal) => ChildEvent::Refused(refusal),
+        };
         // If the supervisor task has ended, nothing needs the events.
-        if let Err(refusal) = start_check.map_or(Ok(()), |start_check| start_check(&mut command)) {
-            events
-                .blocking_send(match refusal {
-                    StartRefusal::NotYet(reason) => {
-                        ChildEvent::NotSpawned(io::Error::other(reason))
-                    }
-                    refusal => ChildEvent::Refused(refusal),
-                })
-                .ok();
-            return;
+        events.blocking_send(last).ok();
+    })
+}
+
+/// Starts the command, reports that, and returns its exit.
+fn run(
+    unit: &str,
+    command: CommandSpec,
+    log: &ProcessLog,
+    events: &mpsc::Sender<ChildEvent>,
+) -> io::Result<ChildEvent> {
+    let log = open(log)?;
+    if let Some(keeper) = keeper::get() {
+        let process = kept::spawn(keeper, unit, command)?;
+        let child = Child::kept(&process).inspect_err(|_| {
+            kept::collect(keeper, unit);
+        })?;
+        events.blocking_send(ChildEvent::Spawned(child)).ok();
+        return Ok(follow_kept(keeper, unit, process, Some(log)));
+    }
+    let Started { mut process, child, log } = spawn(&command, log)?;
+    // If undelivered, the handle is dropped, which kills the child: the wait below always ends.
+    events.blocking_send(ChildEvent::Spawned(child)).ok();
+    let exit = exit_of(process.wait().ok());
+    let last_lines = log.recv_timeout(DRAIN_TIMEOUT).unwrap_or_default();
+    Ok(ChildEvent::Exited { exit, last_lines })
+}
+
+/// Takes the process that an earlier `musterd` has left for a unit, with its note. Logs its output from now on, and
+/// reports its exit.
+pub(super) fn inherit(
+    unit: &'static str,
+    log: ProcessLog,
+    events: mpsc::Sender<ChildEvent>,
+) -> io::Result<Option<(Child, StartNote)>> {
+    let Some(keeper) = keeper::get() else { return Ok(None) };
+    let Some(process) = keeper.claim(unit) else { return Ok(None) };
+    let child = Child::kept(&process)?;
+    // An empty note differs from every start.
+    let note = serde_json::from_str(&process.note).unwrap_or_default();
+    on_thread(move || {
+        let log = open(&log).inspect_err(|error| {
+            warn!(unit, error = chain(error), "the output of a unit is dropped until its restart");
+        });
+        events.blocking_send(follow_kept(keeper, unit, process, log.ok())).ok();
+    })?;
+    Ok(Some((child, note)))
+}
+
+/// Reports what differs between an inherited process and a start now. Whatever cannot be compared counts as a change.
+pub(super) fn compare(
+    pid: u32,
+    note: StartNote,
+    check: Option<TakeoverCheck>,
+    events: mpsc::Sender<ChildEvent>,
+) -> io::Result<()> {
+    on_thread(move || {
+        let wanted = check.ok_or_else(|| io::Error::other("it cannot be taken over"));
+        let changes = wanted.and_then(|check| {
+            let command = check(&note)?;
+            note.changes(pid, &command.program, command.note)
+        });
+        let changes = changes.unwrap_or_else(|error| vec![chain(&error)]);
+        events.blocking_send(ChildEvent::Compared(changes)).ok();
+    })
+}
+
+/// Copies the output of a child of `muster-init`, and returns its exit.
+fn follow_kept(
+    keeper: &Keeper,
+    unit: &str,
+    process: KeptProcess,
+    log: Option<LogWriter>,
+) -> ChildEvent {
+    let last_lines = match output::copy(process.output, log) {
+        Ok(lines) => {
+            kept::wait(&process.pidfd);
+            lines.recv_timeout(DRAIN_TIMEOUT).unwrap_or_default()
         }
-        match spawn(command, &log) {
-            Ok(started) => wait_for_exit(started, &events),
-            Err(error) => {
-                events.blocking_send(ChildEvent::NotSpawned(error)).ok();
-            }
-        }
+        // It would block on its pipe, so `collect` stops it.
+        Err(error) => vec![format!("musterd cannot read its output: {error}")],
     };
-    thread::Builder::new().name("child".to_owned()).spawn(body).map(drop)
+    ChildEvent::Exited { exit: exit_of(kept::collect(keeper, unit)), last_lines }
 }
 
 struct Started {
     process: process::Child,
     child: Child,
-    log: std::sync::mpsc::Receiver<Vec<String>>,
+    log: Receiver<Vec<String>>,
 }
 
-fn spawn(command: CommandSpec, log: &ProcessLog) -> io::Result<Started> {
-    let log = log.writer().map_err(|e| {
+fn open(log: &ProcessLog) -> io::Result<LogWriter> {
+    log.writer().map_err(|e| {
         io::Error::new(e.kind(), format!("cannot open its log {}: {e}", log.path().display()))
-    })?;
-    let (output, input) = io::pipe()?;
-    let mut process = process::Command::new(command.program);
-    process
-        .args(command.arguments)
-        .env_clear()
-        .envs(command.environment)
-        .current_dir(command.directory)
-        .stdin(Stdio::null())
-        .stdout(input.try_clone()?)
-        .stderr(input)
-        .process_group(0);
-    command.privileges.apply_to(&mut process);
-    if let Some(writable) = &command.writable {
-        limit_writes(&mut process, writable)?;
-    }
+    })
+}
+
+/// Starts a child of this thread.
+fn spawn(command: &CommandSpec, log: LogWriter) -> io::Result<Started> {
+    let (mut process, output) = command.build()?;
     kill_with_parent(&mut process);
     let lifeline = Lifeline::tie(&mut process)?;
-    let (done, last_lines) = sync_channel(1);
-    thread::Builder::new().name("child-log".to_owned()).spawn(move || {
-        done.send(copy_output(output, log)).ok(); // no receiver if the start failed
-    })?;
+    let last_lines = output::copy(output, Some(log))?;
     let mut process = process.spawn()?; // the builder holds the pipe's write end until return
     let fd = match rustix::process::pidfd_open(Pid::from_child(&process), PidfdFlags::empty()) {
         Ok(fd) => fd,
@@ -188,7 +215,7 @@ fn spawn(command: CommandSpec, log: &ProcessLog) -> io::Result<Started> {
             )));
         }
     };
-    let child = Child { pid: process.id(), fd, _lifeline: lifeline };
+    let child = Child { pid: process.id(), fd, is_kept: false, _lifeline: lifeline };
     Ok(Started { process, child, log: last_lines })
 }
 
@@ -199,8 +226,8 @@ impl TemporaryProcess {
     /// Time between SIGTERM and SIGKILL.
     const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-    pub(crate) fn start(command: CommandSpec, log: &ProcessLog) -> io::Result<Self> {
-        spawn(command, log).map(Self)
+    pub(crate) fn start(command: &CommandSpec, log: &ProcessLog) -> io::Result<Self> {
+        spawn(command, open(log)?).map(Self)
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
@@ -217,39 +244,10 @@ impl TemporaryProcess {
     }
 }
 
-/// Reports the start, waits for the process to exit and reports the exit.
-fn wait_for_exit(started: Started, events: &mpsc::Sender<ChildEvent>) {
-    let Started { mut process, child, log } = started;
-    // If undelivered, the handle is dropped, which kills the child: the wait below always ends.
-    events.blocking_send(ChildEvent::Spawned(child)).ok();
-    let exit = process.wait().map_or(ProcessExit::Unknown, exit_of);
-    let last_lines = log.recv_timeout(DRAIN_TIMEOUT).unwrap_or_default();
-    events.blocking_send(ChildEvent::Exited { exit, last_lines }).ok();
-}
-
-fn exit_of(status: ExitStatus) -> ProcessExit {
-    match (status.code(), status.signal()) {
+fn exit_of(status: Option<ExitStatus>) -> ProcessExit {
+    match status.map_or_default(|status| (status.code(), status.signal())) {
         (Some(code), _) => ProcessExit::Code(code),
         (None, Some(signal)) => ProcessExit::Signal(signal),
         (None, None) => ProcessExit::Unknown,
     }
-}
-
-/// Copies the output into the log and returns the last lines. Ignores failed writes: a full disk
-/// must not block the process through a full pipe.
-fn copy_output(mut output: PipeReader, mut log: LogWriter) -> Vec<String> {
-    let mut last = LastLines::new(LAST_LINES);
-    let mut piece = vec![0; 32 << 10];
-    loop {
-        match output.read(&mut piece) {
-            Ok(0) => break,
-            Ok(read) => {
-                last.feed(&piece[..read]);
-                log.write(&piece[..read]).ok();
-            }
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(_) => break,
-        }
-    }
-    last.finish()
 }

@@ -2,11 +2,11 @@
 //! program running.
 //!
 //! The script inherits the reading end of a pipe, whose owner is its process group. When the writing end closes, as it does
-//! at any end of this process, the kernel sends that group the pipe's signal (`F_SETSIG` in fcntl(2)).
+//! at any end of the script's parent, the kernel sends that group the pipe's signal (`F_SETSIG` in fcntl(2)).
 
 use std::fs::File;
 use std::io::{self, PipeWriter, Read as _};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
@@ -16,7 +16,13 @@ const F_SETSIG: libc::c_int = 10;
 /// Dropping it kills the process group of the command.
 #[derive(Debug)]
 pub(super) struct Lifeline {
-    _writer: PipeWriter,
+    writer: PipeWriter,
+}
+
+impl From<Lifeline> for OwnedFd {
+    fn from(lifeline: Lifeline) -> Self {
+        lifeline.writer.into()
+    }
 }
 
 impl Lifeline {
@@ -53,6 +59,6 @@ impl Lifeline {
         unsafe {
             command.pre_exec(before_exec);
         }
-        Ok(Some(Self { _writer: writer }))
+        Ok(Some(Self { writer }))
     }
 }

@@ -4,13 +4,16 @@ use std::fmt;
 use std::io;
 use std::time::Instant;
 
+use muster_boot::keeper;
 use muster_types::error::chain;
 use rustix::process::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::child::{Child, ChildEvent, CommandSpec, StartCheck, StartRefusal, launch};
+use super::child::{self, Child, ChildEvent};
+use super::command::{CommandSpec, StartCheck, StartRefusal, TakeoverCheck};
+use super::start_note::StartNote;
 use super::step::{
     CommandRevision, ProcessEffect, ProcessEvent, ProcessExit, ProcessState, ProcessStateMachine,
     SupervisionPolicy,
@@ -29,6 +32,8 @@ pub struct ProcessSpec {
     pub command: CommandSpec,
     /// Runs before every start; `None` allows every start.
     pub start_check: Option<StartCheck>,
+    /// `None` restarts the process of an earlier `musterd`.
+    pub takeover_check: Option<TakeoverCheck>,
 }
 
 impl fmt::Debug for ProcessSpec {
@@ -41,7 +46,7 @@ impl fmt::Debug for ProcessSpec {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessStatus {
     pub phase: ProcessPhase,
-    /// Set while the process runs or is being stopped.
+    /// Set while the process runs or is being stopped. That of an earlier `musterd` is `Starting` until it is compared.
     pub pid: Option<u32>,
     /// Number of starts after the first one.
     pub restarts: u64,
@@ -92,6 +97,12 @@ impl Supervisor {
         let (requests, inbox) = mpsc::channel(16);
         let (events, children) = mpsc::channel(4);
         let machine = ProcessStateMachine::new(policy);
+        let inherited = child::inherit(name, log.clone(), events.clone()).unwrap_or_else(|error| {
+            // `muster-init` stops it when its successor registers.
+            warn!(unit = name, error = chain(&error), "cannot take over a unit");
+            None
+        });
+        let (child, inherited) = inherited.unzip();
         let (publish, status) = watch::channel(ProcessStatus {
             phase: ProcessPhase::Stopped,
             pid: None,
@@ -109,20 +120,22 @@ impl Supervisor {
             machine,
             desired: None,
             revision: CommandRevision::default(),
-            child: None,
+            child,
+            inherited,
             kills: 0,
             inbox,
             events,
             children,
             publish,
         };
+        task.publish_status();
         (Self { requests, status }, task)
     }
 
     /// Sets the desired process. A changed command restarts the process. The same command changes
     /// nothing, except that a refused start is tried again.
     pub async fn set_spec(&self, spec: ProcessSpec) -> Result<(), SupervisorStopped> {
-        self.requests.send(Request::Set(spec)).await.map_err(|_| SupervisorStopped)
+        self.requests.send(Request::Set(Box::new(spec))).await.map_err(|_| SupervisorStopped)
     }
 
     /// Stops the process; returns once it has exited.
@@ -154,7 +167,7 @@ impl Supervisor {
 }
 
 /// Task that owns the process. Dropping it, or the future of [`SupervisorTask::run`], kills the
-/// process.
+/// process, unless `muster-init` keeps that.
 #[derive(Debug)]
 pub struct SupervisorTask {
     name: &'static str,
@@ -163,6 +176,8 @@ pub struct SupervisorTask {
     desired: Option<ProcessSpec>,
     revision: CommandRevision,
     child: Option<Child>,
+    /// The note of `child`, if an earlier `musterd` has started that, and the state machine does not know it yet.
+    inherited: Option<StartNote>,
     kills: u32,
     inbox: mpsc::Receiver<Request>,
     events: mpsc::Sender<ChildEvent>,
@@ -172,7 +187,7 @@ pub struct SupervisorTask {
 
 #[derive(Debug)]
 enum Request {
-    Set(ProcessSpec),
+    Set(Box<ProcessSpec>),
     Stop,
     Restart,
     ProbeResult { answered: bool },
@@ -186,13 +201,21 @@ enum Input {
 }
 
 impl SupervisorTask {
+    /// Returns the note of a process that an earlier `musterd` has left.
+    pub const fn inherited(&self) -> Option<&StartNote> {
+        self.inherited.as_ref()
+    }
+
     /// Runs until `stop` or until every handle is dropped. Returns once the process has exited
-    /// after SIGTERM or SIGKILL, or once SIGKILL has had no effect.
+    /// after SIGTERM or SIGKILL, or once SIGKILL has had no effect. Returns at once if the next `musterd` takes over.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut ending = false;
         loop {
             let input = self.next_input(&stop, ending).await;
             ending |= matches!(input, Input::End);
+            if ending && keeper::is_leaving() {
+                return;
+            }
             self.on_input(input);
             if ending && (self.machine.state() == ProcessState::Stopped || self.kills >= MAX_KILLS)
             {
@@ -217,8 +240,13 @@ impl SupervisorTask {
             Input::End | Input::Request(Request::Stop) => {
                 self.desired = None;
                 self.step(ProcessEvent::SetDesired(None));
+                if self.machine.state() == ProcessState::Stopped
+                    && let Some(pid) = self.take_inherited()
+                {
+                    self.step(ProcessEvent::Found { pid });
+                }
             }
-            Input::Request(Request::Set(spec)) => self.set_desired(spec),
+            Input::Request(Request::Set(spec)) => self.set_desired(*spec),
             Input::Request(Request::Restart) => {
                 if let Some(spec) = self.desired.take() {
                     self.set_desired(spec);
@@ -258,6 +286,11 @@ impl SupervisorTask {
                 self.publish.send_modify(|status| status.refusal = Some(refusal));
                 self.step(ProcessEvent::Refused);
             }
+            ChildEvent::Compared(changes) => self.on_compared(&changes),
+            ChildEvent::Exited { exit, .. } if self.inherited.is_some() => {
+                warn!(unit = self.name, %exit, "unit exited before this musterd took it over");
+                (self.child, self.inherited) = (None, None);
+            }
             ChildEvent::Exited { exit, last_lines } => {
                 self.child = None;
                 let expected = matches!(self.machine.state(), ProcessState::Stopping { .. });
@@ -273,6 +306,28 @@ impl SupervisorTask {
                 }
             }
         }
+    }
+
+    fn take_inherited(&mut self) -> Option<u32> {
+        self.inherited.take().and(self.child.as_ref()).map(|child| child.pid)
+    }
+
+    fn on_compared(&mut self, changes: &[String]) {
+        let Some(pid) = self.take_inherited() else {
+            // It has exited meanwhile, so the start that the state machine waits for is still to come.
+            if self.desired.is_some() {
+                return self.spawn();
+            }
+            return self.step(ProcessEvent::Refused);
+        };
+        if changes.is_empty() {
+            info!(unit = self.name, pid, "unit taken over");
+        } else if self.desired.is_some() {
+            info!(unit = self.name, changed = changes.join(", "), "unit restarts");
+            self.revision.0 += 1;
+            self.step(ProcessEvent::SetDesired(Some(self.revision)));
+        }
+        self.step(ProcessEvent::Spawned { pid });
     }
 
     fn on_spawn_failed(&mut self, error: &io::Error) {
@@ -303,7 +358,13 @@ impl SupervisorTask {
         // No reader may see it as stopped while a process exists.
         self.publish_status();
         let events = self.events.clone();
-        if let Err(error) = launch(spec.command, spec.start_check, self.log.clone(), events) {
+        let begun = match self.child.as_ref().zip(self.inherited.clone()) {
+            Some((child, note)) => child::compare(child.pid, note, spec.takeover_check, events),
+            None => {
+                child::launch(self.name, spec.command, spec.start_check, self.log.clone(), events)
+            }
+        };
+        if let Err(error) = begun {
             self.on_spawn_failed(&error);
         }
     }
@@ -316,6 +377,9 @@ impl SupervisorTask {
 
     fn publish_status(&self) {
         let (phase, pid) = match self.machine.state() {
+            _ if self.inherited.is_some() => {
+                (ProcessPhase::Starting, self.child.as_ref().map(|child| child.pid))
+            }
             ProcessState::Stopped => (ProcessPhase::Stopped, None),
             ProcessState::Refused(_) => (ProcessPhase::Refused, None),
             ProcessState::Starting(_) => (ProcessPhase::Starting, None),

@@ -108,6 +108,10 @@ pub enum ProcessEvent {
     Spawned {
         pid: u32,
     },
+    /// A process runs that no revision has asked for.
+    Found {
+        pid: u32,
+    },
     /// The process could not be started. `jitter` is random, 0.0 to 1.0.
     NotSpawned {
         jitter: f64,
@@ -211,13 +215,11 @@ impl ProcessStateMachine {
                 self.desired = desired;
             }
             (ProcessState::Starting(revision), ProcessEvent::Spawned { pid }) => {
-                self.state = ProcessState::Running {
-                    revision,
-                    pid,
-                    since: now,
-                    answered: false,
-                    missed: None,
-                };
+                let (since, answered, missed) = (now, false, None);
+                self.state = ProcessState::Running { revision, pid, since, answered, missed };
+            }
+            (ProcessState::Stopped, ProcessEvent::Found { pid }) => {
+                effects.push(self.stop(pid, now));
             }
             (ProcessState::Starting(revision), ProcessEvent::NotSpawned { jitter }) => {
                 self.back_off(revision, now, jitter);
@@ -263,6 +265,7 @@ impl ProcessStateMachine {
                 | ProcessState::BackingOff { .. }
                 | ProcessState::Stopping { .. },
                 ProcessEvent::Spawned { .. }
+                | ProcessEvent::Found { .. }
                 | ProcessEvent::NotSpawned { .. }
                 | ProcessEvent::Refused
                 | ProcessEvent::Exited { .. }
@@ -287,9 +290,7 @@ impl ProcessStateMachine {
     fn converge(&mut self, now: Instant) -> Option<ProcessEffect> {
         match (self.state, self.desired) {
             (ProcessState::Running { revision, pid, .. }, desired) if desired != Some(revision) => {
-                let until = now + self.policy.stop_timeout;
-                self.state = ProcessState::Stopping { pid, until, reason: StopReason::Requested };
-                Some(ProcessEffect::Terminate)
+                Some(self.stop(pid, now))
             }
             (ProcessState::Refused(_) | ProcessState::BackingOff { .. }, None) => {
                 self.state = ProcessState::Stopped;
@@ -310,6 +311,12 @@ impl ProcessStateMachine {
                 _,
             ) => None,
         }
+    }
+
+    fn stop(&mut self, pid: u32, now: Instant) -> ProcessEffect {
+        let until = now + self.policy.stop_timeout;
+        self.state = ProcessState::Stopping { pid, until, reason: StopReason::Requested };
+        ProcessEffect::Terminate
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "reads as one arm of `converge`")]

@@ -5,15 +5,18 @@
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use rustix::net::{RecvFlags, SendFlags, Shutdown, recvfrom, sendto, shutdown};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
+use rustix::net::{RecvFlags, SendFlags, recvfrom, sendto};
 
 #[derive(Debug)]
 pub(super) struct DatagramSocket {
     socket: UdpSocket,
     is_closed: AtomicBool,
+    /// Wakes the reader. A shutdown of the socket would last into the next `musterd`.
+    closing: OwnedFd,
 }
 
 /// Ends [`DatagramSocket::receive`] when it is dropped.
@@ -21,8 +24,9 @@ pub(super) struct DatagramSocket {
 pub(super) struct CloseGuard<'a>(&'a DatagramSocket);
 
 impl DatagramSocket {
-    pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self { socket: UdpSocket::bind(address)?, is_closed: AtomicBool::new(false) })
+    pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
+        let closing = eventfd(0, EventfdFlags::CLOEXEC)?;
+        Ok(Self { socket, is_closed: AtomicBool::new(false), closing })
     }
 
     pub(super) const fn close_on_drop(&self) -> CloseGuard<'_> {
@@ -32,13 +36,15 @@ impl DatagramSocket {
     /// Blocks until a datagram arrives, and returns its length and its source. `None` once the socket is closed.
     pub(super) fn receive(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
         while !self.is_closed.load(SeqCst) {
-            // After a shutdown the result has no source, at which the standard library may panic.
             if let Ok((length, _, Some(source))) =
-                recvfrom(&self.socket, &mut *buffer, RecvFlags::empty())
+                recvfrom(&self.socket, &mut *buffer, RecvFlags::DONTWAIT)
                 && let Ok(source) = source.try_into()
             {
                 return Some((length, source));
             }
+            let both = [self.socket.as_fd(), self.closing.as_fd()];
+            // After a signal the loop waits again.
+            poll(&mut both.map(|one| PollFd::from_borrowed_fd(one, PollFlags::IN)), None).ok();
         }
         None
     }
@@ -58,8 +64,8 @@ impl AsFd for DatagramSocket {
 impl Drop for CloseGuard<'_> {
     fn drop(&mut self) {
         self.0.is_closed.store(true, SeqCst);
-        // For a socket without a peer Linux reports ENOTCONN, but wakes the reader (`inet_shutdown`).
-        shutdown(&self.0.socket, Shutdown::Read).ok();
+        // It fails only if the counter is full.
+        rustix::io::write(&self.0.closing, &1_u64.to_ne_bytes()).ok();
     }
 }
 
@@ -72,7 +78,7 @@ mod tests {
     /// Otherwise `musterd` would wait for that thread when it stops.
     #[test]
     fn a_reader_gets_datagrams_until_the_guard_is_dropped() {
-        let socket = DatagramSocket::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let socket = DatagramSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
         let (address, (sender, received)) = (socket.socket.local_addr().unwrap(), mpsc::channel());
         std::thread::scope(|scope| {
             let _guard = socket.close_on_drop();

@@ -56,6 +56,7 @@ use self::settings::{LastSettings, RESOLV_CONF, with_upstreams};
 use crate::api::KubernetesApiClient;
 use crate::api::watch::{self, WatchCache, WatchedObjects};
 use crate::host::DNS_ZONE_FILE;
+use crate::kept_sockets;
 use crate::network::kernel;
 use crate::spec::{KeyFile, SpecReceiver};
 
@@ -152,8 +153,8 @@ impl DnsServer {
         let address = SocketAddr::new(specs.borrow().dns_address(), DNS_PORT);
         kernel::add_local_address(address.ip())?;
         let refused = |error| port::cannot_listen(address, error);
-        let udp = DatagramSocket::bind(address).map_err(refused)?;
-        let tcp = TcpListener::bind(address).await.map_err(refused)?;
+        let udp = DatagramSocket::new(kept_sockets::udp(address).map_err(refused)?)?;
+        let tcp = kept_sockets::tcp(address).map_err(refused)?;
         // Queries wait in the sockets meanwhile.
         let last_zone = LastZone { path: DNS_ZONE_FILE.into(), cluster };
         let (file, spec) = (last_zone.clone(), Arc::clone(&specs.borrow()));

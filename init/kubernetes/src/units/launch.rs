@@ -12,7 +12,7 @@ use muster_types::error::chain;
 use muster_types::kubernetes::{
     API_SERVER, CONTROLLER_MANAGER, CommandLineFlags, KUBELET, PROXY, SCHEDULER,
 };
-use muster_units::supervisor::{CommandSpec, ProcessSpec, StartRefusal};
+use muster_units::supervisor::{CommandSpec, ProcessSpec, StartNote, StartRefusal};
 use muster_units::units::ProgramVersion;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,6 +25,7 @@ use super::definition::UnitDefinition;
 use super::document_checks::host_drop_ins;
 use super::lease::HolderNames;
 use super::proxy::{grant_access, has_nftables};
+use super::takeover::{self, StartDetails};
 use super::version::check_upgrade;
 use crate::api::KubernetesApiClient;
 use crate::balancer::ApiServerBalancer;
@@ -106,18 +107,29 @@ impl Launcher {
             directory: "/".into(),
             privileges: self.unit.privileges,
             writable: None,
+            note: StartNote::default(),
         };
         if self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD {
             command.environment.extend(proxy_variables());
         }
         let this = Arc::clone(self);
         let prepare = move |command: &mut CommandSpec| {
-            this.prepare(command).map_err(|error| StartRefusal::NotYet(error.to_string()))
+            this.prepare(command, None).map_err(|error| StartRefusal::NotYet(error.to_string()))
         };
-        ProcessSpec { command, start_check: Some(Arc::new(prepare)) }
+        let (this, plain) = (Arc::clone(self), command.clone());
+        let take_over = move |note: &StartNote| {
+            let mut command = plain.clone();
+            this.prepare(&mut command, Some(StartDetails::of(note)?)).map(|()| command)
+        };
+        ProcessSpec {
+            command,
+            start_check: Some(Arc::new(prepare)),
+            takeover_check: Some(Arc::new(take_over)),
+        }
     }
 
-    fn prepare(&self, command: &mut CommandSpec) -> io::Result<()> {
+    /// `running`: the start of a process that an earlier `musterd` has left.
+    fn prepare(&self, command: &mut CommandSpec, running: Option<StartDetails>) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let host = self.host.for_unit(self.unit.name.as_str());
         let version = runtime.block_on(self.unit.version(&host))?;
@@ -126,25 +138,19 @@ impl Launcher {
         let settings = self.settings.for_next_start();
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let spec = self.write_keys(Some(version))?;
-        let spec = Arc::new(spec.with_settings(self.unit.name.as_str(), settings));
+        let mut spec = spec.with_settings(self.unit.name.as_str(), settings);
+        if let Some(running) = &running {
+            running.restore(&mut spec);
+        }
         if self.unit.name.as_str() == KUBELET {
             self.host.record_runtime()?;
         }
         let is_proxy = self.unit.name.as_str() == PROXY;
         let has_nftables = is_proxy && runtime.block_on(has_nftables(&self.host));
-        if has_nftables
-            && REUSED_ENDPOINT_CHAINS.is_in(version.minor)
-            && let Err(error) = runtime.block_on(retire_empty_proxy_chains(&self.host))
-        {
-            warn!(
-                error = chain(&error),
-                "cannot retire kube-proxy's empty chains; a Service may refuse connections"
-            );
+        if running.is_none() {
+            runtime.block_on(self.clear_the_way(has_nftables, version));
         }
         let is_containerd = self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD;
-        if is_containerd {
-            super::sandboxes::repair_cgroups();
-        }
         let drop_ins =
             if is_containerd { runtime.block_on(host_drop_ins(&host, &spec)) } else { Vec::new() };
         let containerd = is_containerd.then(|| (version, host.cni_config_dir()));
@@ -171,15 +177,41 @@ impl Launcher {
         command.program = host.program(self.unit.name.as_str());
         command.arguments =
             rendered.flags.iter().map(|(name, value)| format!("--{name}={value}").into()).collect();
-        // The supervisor spawns the process from this thread, which ends with it.
-        if let Some(Err(error)) = self.holder_names.get().map(|names| names.name_thread()) {
+        let details = running.unwrap_or_else(|| self.begin(&spec));
+        command.note = takeover::describe(command, self.unit, &spec, &rendered.files, &details)?;
+        self.started_at.send_replace(Some(details.at));
+        self.started.send_replace(Some((version, Arc::new(spec))));
+        Ok(())
+    }
+
+    /// Repairs what a new process would trip over.
+    async fn clear_the_way(&self, has_nftables: bool, version: ProgramVersion) {
+        if has_nftables
+            && REUSED_ENDPOINT_CHAINS.is_in(version.minor)
+            && let Err(error) = retire_empty_proxy_chains(&self.host).await
+        {
+            warn!(
+                error = chain(&error),
+                "cannot retire kube-proxy's empty chains; a Service may refuse connections"
+            );
+        }
+        if self.unit.name.as_str() == muster_types::kubernetes::CONTAINERD {
+            super::sandboxes::repair_cgroups();
+        }
+        if self.unit.name.as_str() == API_SERVER {
+            crate::start_gate::close(&self.host).await;
+        }
+    }
+
+    /// Notes a start that follows at once, from this thread.
+    fn begin(&self, spec: &NodeSpec) -> StartDetails {
+        let names = self.holder_names.get();
+        if let Some(Err(error)) = names.map(|names| names.name_thread()) {
             warn!(unit = %self.unit.name, error = chain(&error), "no host name of its own; its lease will expire");
         }
         #[expect(clippy::disallowed_methods, reason = "compared with times that the unit writes")]
         let now = SystemTime::now();
-        self.started_at.send_replace(Some(now));
-        self.started.send_replace(Some((version, spec)));
-        Ok(())
+        StartDetails::new(self.unit, spec, now, names.map(|names| names.last()))
     }
 
     /// Rejects an API server that is too far from the last one of this node. Until one has served here, it and the

@@ -1,7 +1,8 @@
 //! Releases the lease of a controller whose process has exited. Its successor would otherwise wait for 15 s.
 //!
 //! A controller calls itself `HOSTNAME_UUID` in its lease, and no flag changes that. Host names need not be unique, so
-//! each process gets one of its own: `NODE.ID.RUN.START`. `RUN` is drawn by this `musterd`, and `START` counts.
+//! each process gets one of its own: `NODE.ID.RUN.START`. `RUN` is drawn by this `musterd`, or comes with the process
+//! that it has taken over. `START` counts.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use muster_kubernetes_objects::Lease;
 use muster_types::error::chain;
 use muster_types::{NodeId, NodeName};
-use muster_units::supervisor::{ProcessPhase, ProcessStatus, SupervisorTask};
+use muster_units::supervisor::{ProcessPhase, ProcessStatus, SupervisorTask, keeper};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::json;
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ use tracing::{debug, info};
 use crate::api::{ApiError, KubernetesApiClient, WriteVerb};
 use crate::spec::{KeyFile, SpecReceiver};
 
-/// Time without a renewal after which the process of an earlier `musterd` counts as ended. It has ended with its parent,
+/// Time without a renewal after which the process of an earlier `musterd` counts as ended. No supervisor has it,
 /// unless this machine is a copy of one that still runs. A holder renews every 2 s.
 const UNRENEWED: Duration = Duration::from_secs(4);
 
@@ -50,10 +51,17 @@ enum Holder {
 }
 
 impl HolderNames {
-    pub(super) fn new(name: &NodeName, id: NodeId) -> Self {
+    /// `running`: the run and the start of a process that an earlier `musterd` has left.
+    pub(super) fn new(name: &NodeName, id: NodeId, running: Option<(u32, u32)>) -> Self {
         // A host name has at most 64 bytes.
         let node = format!("{:.32}.{}.", name.as_str(), id.short());
-        Self { node, run: rand::random(), starts: AtomicU32::new(0) }
+        let (run, starts) = running.unwrap_or_else(|| (rand::random(), 0));
+        Self { node, run, starts: AtomicU32::new(starts) }
+    }
+
+    /// Returns the run and the start of the last process.
+    pub(super) fn last(&self) -> (u32, u32) {
+        (self.run, self.starts.load(SeqCst))
     }
 
     /// Gives this thread, and so its child, the next name. The former process must have exited.
@@ -102,6 +110,9 @@ impl LeaseHandover {
         tokio::select! {
             () = supervisor.run(stop) => {}
             () = Box::pin(self.follow(&mut client)) => {}
+        }
+        if keeper::is_leaving() {
+            return;
         }
         timeout(STOP_TIMEOUT, Box::pin(self.release(&mut client))).await.ok(); // or the next start does it
     }

@@ -18,6 +18,7 @@ mod pod_start;
 mod proxy;
 mod sandboxes;
 mod scheduler;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod unit;

@@ -25,6 +25,7 @@ use super::definition::{UnitDefinition, UnitProbe};
 use super::health::Prober;
 use super::launch::Launcher;
 use super::lease::{HolderNames, LeaseHandover};
+use super::takeover::StartDetails;
 use super::{api_server, cgroup, kubelet};
 use crate::api::nodes::KubernetesNode;
 use crate::api::watch::WatchCache;
@@ -83,9 +84,10 @@ impl SupervisedUnit {
     }
 
     /// Returns `None` for a unit that elects no leader. Call it before the first start.
-    pub fn lease_handover(&self, node: NodeId) -> Option<LeaseHandover> {
+    pub fn lease_handover(&self, node: NodeId, task: &SupervisorTask) -> Option<LeaseHandover> {
         let Launcher { unit, specs, holder_names, .. } = &*self.launcher;
-        let new = || Arc::new(HolderNames::new(&specs.borrow().name, node));
+        let running = task.inherited().and_then(|note| StartDetails::of(note).ok()?.holder);
+        let new = || Arc::new(HolderNames::new(&specs.borrow().name, node, running));
         (unit.check == UnitProbe::Controller).then(|| LeaseHandover {
             unit: unit.name.as_str(),
             names: Arc::clone(holder_names.get_or_init(new)),

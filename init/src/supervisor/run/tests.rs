@@ -23,8 +23,9 @@ fn shell(script: &str, directory: &Path) -> ProcessSpec {
         directory: directory.to_owned(),
         privileges: crate::supervisor::Privileges::Inherited,
         writable: None,
+        note: StartNote::default(),
     };
-    ProcessSpec { command, start_check: None }
+    ProcessSpec { command, start_check: None, takeover_check: None }
 }
 
 struct Fixture {

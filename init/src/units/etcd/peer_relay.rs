@@ -87,11 +87,15 @@ pub(super) struct PeerRelayTask {
 }
 
 impl PeerRelay {
-    /// Opens the relay on a free loopback port. The caller spawns [`PeerRelayTask::run`].
+    /// Opens the relay on a free loopback port, or on the one that a running etcd knows. The caller spawns
+    /// [`PeerRelayTask::run`].
     pub(super) fn open() -> io::Result<(Self, PeerRelayTask)> {
-        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let (listener, password) = muster_boot::keeper::socket("etcd's relay", || {
+            let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+            Ok((listener, Password::generate().0.to_string()))
+        })?;
         listener.set_nonblocking(true)?;
-        let password = Password::generate();
+        let password = Password(password.into());
         let url = password.url(listener.local_addr()?);
         let (sender, routes) = watch::channel(EtcdPeerRoutes::default());
         let task = PeerRelayTask { listener, password, routes, checks: HistoryChecks::default() };

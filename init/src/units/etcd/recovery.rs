@@ -171,7 +171,7 @@ fn apply_log(
         command.arguments.push(format!("{flag}{value}").into());
     }
     let is_done = |end: &WalEnd| end.snapshot_term() > before.current_term();
-    let (mut etcd, start) = (TemporaryProcess::start(command, log)?, Instant::now());
+    let (mut etcd, start) = (TemporaryProcess::start(&command, log)?, Instant::now());
     while etcd.is_running()
         && start.elapsed() < TIMEOUT
         && !WalEnd::read(data).is_ok_and(|end| is_done(&end))

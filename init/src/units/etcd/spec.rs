@@ -15,7 +15,7 @@ use super::credentials::{CredentialPaths, EtcdCredentials};
 use super::dir::EtcdDir;
 use super::peer_relay::PeerRelay;
 use super::start_record::InitialCluster;
-use crate::supervisor::{CommandSpec, Privileges};
+use crate::supervisor::{CommandSpec, Privileges, StartNote};
 use crate::units::ProgramVersion;
 
 /// Settings that may differ from etcd's defaults.
@@ -93,6 +93,7 @@ impl EtcdSpec {
             directory: dir.root().to_owned(),
             privileges: Privileges::Inherited,
             writable: None,
+            note: StartNote::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Decides from the disk and the spec whether a member may start. A recovery comes first.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::upgrade::{VersionError, check_version};
 use super::wal::WalError;
 use super::{corruption_checks, recovery};
 use crate::logs::ProcessLog;
-use crate::supervisor::{CommandSpec, StartCheck, StartRefusal};
+use crate::supervisor::{CommandSpec, StartCheck, StartNote, StartRefusal, TakeoverCheck};
 use crate::units::ProgramVersion;
 
 /// Reason why a member must not start.
@@ -126,6 +127,8 @@ pub(super) fn start_check(
         }
         dir.check_start(&EtcdSpec { binary: binary.clone(), ..spec.clone() })?;
         *next = command(binary);
+        let flags = extra_flags.borrow().clone();
+        next.note = describe(next, &spec, &flags);
         recovery::run(&dir, &spec, next, &log).map_err(|e| StartRefusal::NotYet(chain(&e)))?;
         // Only at the node's start: a member that has failed the check must not get in while another one is off.
         let (is_first, others) = (started.borrow().is_none(), other_voters.borrow().clone());
@@ -136,12 +139,48 @@ pub(super) fn start_check(
             corruption_checks::skip_initial(next);
         }
         // Of two values for a flag, etcd takes the last.
-        let flags = extra_flags.borrow().clone();
         next.arguments.extend(flags.iter().map(|(name, value)| format!("--{name}={value}").into()));
         started_flags.send_replace(Some(flags));
         started.send_replace(Some(version));
         Ok(())
     })
+}
+
+/// The check for the process of an earlier `musterd`. Writes nothing: the process has the data open.
+pub(super) fn takeover_check(
+    dir: EtcdDir,
+    spec: EtcdSpec,
+    command: impl Fn(InstalledEtcdProgram) -> CommandSpec + Send + Sync + 'static,
+    shared: StartContext,
+) -> TakeoverCheck {
+    Arc::new(move |_: &StartNote| {
+        let binary = locate_blocking(EtcdProgram::Etcd, Some(&spec.binary.path));
+        let binary = binary.map_err(io::Error::other)?;
+        let data = dir.generation_state(spec.generation).map_err(io::Error::other)?;
+        if !matches!(data, GenerationState::Intact(_))
+            || dir.wrong_data_marker(spec.generation).exists()
+        {
+            return Err(io::Error::other("its data"));
+        }
+        shared.started.send_replace(Some(binary.version));
+        let flags = shared.extra_flags.borrow().clone();
+        let mut wanted = command(binary);
+        wanted.note = describe(&wanted, &spec, &flags);
+        shared.started_flags.send_replace(Some(flags));
+        Ok(wanted)
+    })
+}
+
+/// Returns all that etcd reads only at its start.
+fn describe(command: &CommandSpec, spec: &EtcdSpec, flags: &CommandLineFlags) -> StartNote {
+    let mut note = command.describe();
+    for (name, value) in flags {
+        note.add(name, value.as_bytes());
+    }
+    let authorities = spec.credentials.authorities.certificates().iter();
+    note.add("its authorities", &authorities.map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat());
+    note.add("its recovery", format!("{:?}", spec.recovery).as_bytes());
+    note
 }
 
 /// The parts of the unit that its start checks use.

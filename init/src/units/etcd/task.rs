@@ -20,7 +20,7 @@ use super::log_errors::last_error;
 use super::peer_relay::{PeerRelay, PeerRelayTask};
 use super::probe::{Probe, ProbeResult};
 use super::spec::EtcdSpec;
-use super::start_check::{StartContext, start_check};
+use super::start_check::{StartContext, start_check, takeover_check};
 use super::status::EtcdStatus;
 use crate::logs::{LogConfig, ProcessLog};
 use crate::supervisor::{
@@ -101,7 +101,8 @@ impl EtcdUnit {
 
 type ProbeOutcome = (ProbeResult, Result<EtcdDataState, EtcdDirError>);
 
-/// Task that owns etcd. Dropping it, or the future of [`EtcdUnitTask::run`], kills etcd at once.
+/// Task that owns etcd. Dropping it, or the future of [`EtcdUnitTask::run`], kills etcd at once, unless
+/// `muster-init` keeps it.
 pub struct EtcdUnitTask {
     dir: EtcdDir,
     supervisor: Supervisor,
@@ -219,6 +220,12 @@ impl EtcdUnitTask {
         });
         let desired = ProcessSpec {
             command: command(spec.binary.clone()),
+            takeover_check: Some(takeover_check(
+                self.dir.clone(),
+                spec.clone(),
+                command.clone(),
+                self.starts.clone(),
+            )),
             start_check: Some(start_check(
                 self.dir.clone(),
                 spec.clone(),

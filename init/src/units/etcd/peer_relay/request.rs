@@ -23,7 +23,7 @@ const USER: &str = "etcd";
 /// Credential by which the relay recognises this node's etcd. Other programs of the machine could
 /// otherwise take all of its connections.
 #[derive(Clone)]
-pub(super) struct Password(Zeroizing<String>);
+pub(super) struct Password(pub(super) Zeroizing<String>);
 
 impl Password {
     pub(super) fn generate() -> Self {
