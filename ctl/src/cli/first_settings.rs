@@ -1,6 +1,7 @@
 //! The settings, charts and manifests that `init` and `cluster create` take for a new cluster.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -16,6 +17,9 @@ use crate::files::{self, FileError};
 
 /// Name of the file with the presets, unless another file has their section.
 const ADDONS_FILE: &str = "addons.yaml";
+
+/// Name of the file with the floating address.
+const FLOATING_FILE: &str = "floating-address.yaml";
 
 /// Options for what a new cluster starts with.
 #[derive(Debug, Default, Args)]
@@ -61,13 +65,20 @@ pub(crate) enum FirstSettingsError {
         "charts, presets and manifests need Kubernetes; nothing was written\ntry: add --kubernetes"
     )]
     NoKubernetes,
+    #[error(
+        "the directory of --from has a floating address already, or a {FLOATING_FILE}; nothing was written\n\
+         try: without --floating-address"
+    )]
+    SecondFloatingAddress,
 }
 
 impl CommandError for FirstSettingsError {
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Input(error) => error.exit_code(),
-            Self::NoDirectory(_) | Self::NoKubernetes => ExitCode::Usage,
+            Self::NoDirectory(_) | Self::NoKubernetes | Self::SecondFloatingAddress => {
+                ExitCode::Usage
+            }
         }
     }
 }
@@ -137,6 +148,22 @@ impl FirstSettings {
         self.files.is_empty()
     }
 
+    /// Gives the API a floating address. It gets a file of its own, so other files keep their lists of interfaces.
+    pub(crate) fn add_floating_address(
+        &mut self,
+        address: IpAddr,
+    ) -> Result<(), FirstSettingsError> {
+        let before = config_files::check_first_version(&self.files)?;
+        if !before.api_access().floating.is_empty() || self.files.contains_key(FLOATING_FILE) {
+            return Err(FirstSettingsError::SecondFloatingAddress);
+        }
+        let text = format!(
+            "machine:\n  network:\n    interfaces:\n      - vip:\n          ip: '{address}'\n"
+        );
+        self.files.insert(FLOATING_FILE.to_owned(), text);
+        Ok(config_files::check_first_version(&self.files).map(drop)?)
+    }
+
     /// Returns the fields to merge into a new `node.yaml`.
     pub(crate) fn node_patch(&self) -> Option<&str> {
         self.node_patch.as_deref()
@@ -181,6 +208,21 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn a_floating_address_leaves_the_interfaces_of_other_files_and_is_the_only_one() {
+        let text = "machine: {network: {interfaces: [{interface: eth0, mtu: 9000}]}}";
+        let files = [("a.yaml".to_owned(), text.to_owned())].into();
+        let mut settings = FirstSettings { files, ..FirstSettings::default() };
+        let address = "fd00::9".parse().unwrap();
+        settings.add_floating_address(address).unwrap();
+        let config = ClusterConfig::parse(&settings.files).unwrap();
+        let node = config.settings(&"a".parse().unwrap(), muster_types::Role::ControlPlane);
+        assert_eq!(node.host.interfaces.unwrap().len(), 1);
+        assert!(node.kubernetes.api_access.floating.contains_key(&address));
+        let again = settings.add_floating_address(address);
+        assert!(matches!(again, Err(FirstSettingsError::SecondFloatingAddress)));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod lost_cluster;
 mod new_cluster;
 
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub(crate) type GeneratedFiles = Vec<(&'static str, Zeroizing<String>)>;
 #[command(after_help = "Examples:\n  \
     musterctl init prod --static 10.0.0.11 --static 10.0.0.12 --static 10.0.0.13\n  \
     musterctl init lab --control-planes 1       nodes find each other by multicast DNS\n  \
+    musterctl init prod --kubernetes --floating-address 10.0.0.10    kubectl works while any one node is down\n  \
     musterctl init home --kubernetes --addons metrics-server,local-path,metallb=10.0.0.240-10.0.0.250\n  \
     musterctl init again --kubernetes --from cluster/    with these settings, charts and manifests\n  \
     musterctl init big --founder cp-1 --founder cp-2 --founder cp-3\n  \
@@ -61,6 +63,9 @@ pub(crate) struct Init {
     /// Let Muster OS encrypt its disks, and write recovery.key; needs a TPM and a signed image
     #[arg(long)]
     encrypt: bool,
+    /// Free address of the nodes' subnet for Kubernetes' API, which moves between the control-plane nodes
+    #[arg(long, value_name = "IP", requires = "kubernetes", conflicts_with = "from_backup")]
+    floating_address: Option<IpAddr>,
     #[command(flatten)]
     settings: FirstSettingsOptions,
     #[command(flatten)]
@@ -125,6 +130,11 @@ pub(crate) enum InitError {
     Settings(#[from] FirstSettingsError),
     #[error("the given options do not make a valid configuration:\n{}", problems(.0))]
     Config(ConfigError),
+    #[error(
+        "{0} is given as the address of a node, so it cannot float; nothing was written\n\
+         try: a --floating-address that no machine has, outside of the DHCP range"
+    )]
+    FloatingAddressOfNode(IpAddr),
 }
 
 /// Lists the problems without line numbers, because the file is never written.
@@ -139,7 +149,9 @@ fn problems(error: &ConfigError) -> String {
 impl CommandError for InitError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Config(_) | Self::ReleaseKeys(_) => ExitCode::Usage,
+            Self::Config(_) | Self::ReleaseKeys(_) | Self::FloatingAddressOfNode(_) => {
+                ExitCode::Usage
+            }
             Self::Settings(error) => error.exit_code(),
             Self::File(_) | Self::Context(_) => ExitCode::Failed,
         }
@@ -204,7 +216,13 @@ impl Init {
             let key = self.encrypt.then(|| (RECOVERY_KEY, add_encryption(&mut node_file)));
             Ok([(NODE_FILE, node_file)].into_iter().chain(key).collect())
         };
-        let settings = self.settings.read(self.options.kubernetes.is_some())?;
+        let mut settings = self.settings.read(self.options.kubernetes.is_some())?;
+        if let Some(address) = self.floating_address {
+            if endpoints.iter().chain(&self.options.fixed).any(|one| ip_of(one) == Some(address)) {
+                return Err(InitError::FloatingAddressOfNode(address));
+            }
+            settings.add_floating_address(address)?;
+        }
         let name = self.name.as_ref().expect("clap requires it without a backup");
         let founders = self.control_planes.unwrap_or(DEFAULT_FOUNDERS);
         self.options.write((name, founders, settings), store, endpoints, documents)
@@ -252,6 +270,12 @@ impl Init {
         let view = options.write_plan((&own_name, plan), store, &endpoints, documents)?;
         Ok(InitView { rebuild: Some(rebuild), ..view })
     }
+}
+
+/// Returns the address in `HOST[:PORT]`; `None` for a name.
+fn ip_of(endpoint: &str) -> Option<IpAddr> {
+    let with_port = endpoint.parse().map(|address: SocketAddr| address.ip());
+    with_port.or_else(|_| endpoint.trim_matches(['[', ']']).parse()).ok()
 }
 
 /// Returns the first list, and those items of the second that it lacks.
@@ -455,6 +479,7 @@ mod tests {
             control_planes: None,
             backup: FromBackupOptions::default(),
             encrypt: false,
+            floating_address: None,
             settings: FirstSettingsOptions::default(),
             options: InitOptions {
                 founders: Vec::new(),
@@ -538,6 +563,28 @@ mod tests {
             }
             assert_eq!([may(&path), may(&copies[0]), may(&copies[1])], [false, no_context, false]);
         }
+    }
+
+    #[test]
+    fn the_floating_address_is_among_the_first_settings_unless_it_cannot_float() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContextStore::at(&dir.path().join("config"));
+        let write = |address: &str| {
+            let mut init = init("demo", dir.path().join("demo"));
+            init.options.fixed = ["192.0.2.1:7000", "[fd00::1]"].map(str::to_owned).into();
+            init.floating_address = address.parse().ok();
+            init.write(&store, &[])
+        };
+        for of_node in ["192.0.2.1", "fd00::1"] {
+            assert!(matches!(write(of_node), Err(InitError::FloatingAddressOfNode(_))));
+        }
+        assert!(matches!(write("127.0.0.2"), Err(InitError::Settings(_))));
+        assert!(!dir.path().join("demo").exists());
+        write("192.0.2.9").unwrap();
+        let kept = store.open(None).unwrap().directory.join(FIRST_SETTINGS);
+        let files = crate::cli::config_files::read_changed(&kept, &[].into()).unwrap();
+        let config = muster_config::ClusterConfig::parse(&files).unwrap();
+        assert_eq!(config.api_access().server().unwrap(), "https://192.0.2.9:6443");
     }
 
     #[test]
