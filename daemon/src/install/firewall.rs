@@ -2,14 +2,13 @@
 
 use std::net::IpAddr;
 
-use muster_config::NodeConfig;
 use muster_kubernetes::network::TUNNEL_PORT;
 use muster_types::kubernetes::{API_SERVER_PORT, ClusterNetwork, KUBELET_PORT};
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, Role, Subnet};
 
 use crate::process::fatal::FatalError;
 use crate::startup::args::{Args, FirewallKind, FirewallOptions};
-use crate::startup::prepare::{self, ConfigFile, StartupBlocker};
+use crate::startup::prepare::{self, CheckedStartup, ConfigFile, StartupBlocker};
 
 const MDNS_PORT: u16 = 5353;
 
@@ -38,7 +37,7 @@ pub fn firewall(args: &Args, options: &FirewallOptions) -> Result<String, FatalE
         [] => vec![subnet_of(checked.address())?],
         given => given.to_vec(),
     };
-    let openings = Openings::of(checked.config(), nodes);
+    let openings = Openings::of(&checked, nodes);
     let commands = match options.kind {
         FirewallKind::Ufw => openings.for_ufw(),
         FirewallKind::Firewalld => openings.for_firewalld(),
@@ -61,7 +60,8 @@ fn subnet_of(address: IpAddr) -> Result<Subnet, FatalError> {
 }
 
 impl Openings {
-    fn of(config: &NodeConfig, nodes: Vec<Subnet>) -> Self {
+    fn of(node: &CheckedStartup, nodes: Vec<Subnet>) -> Self {
+        let config = node.config();
         // A machine that takes any role may be promoted.
         let is_control_plane = config.role == Role::ControlPlane || config.declared_role.is_none();
         let port = config.network.port;
@@ -73,7 +73,10 @@ impl Openings {
             public: needed(&[
                 (true, (port, "tcp")),
                 (true, (port, "udp")),
-                (is_control_plane && network.is_some(), (API_SERVER_PORT, "tcp")),
+                (
+                    (is_control_plane || node.is_demoted()) && network.is_some(),
+                    (API_SERVER_PORT, "tcp"),
+                ),
             ]),
             internal: needed(&[
                 (is_control_plane, (ETCD_CLIENT_PORT, "tcp")),

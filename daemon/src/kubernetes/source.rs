@@ -35,7 +35,7 @@ use super::secondary_address::SecondaryAddressPreference;
 use crate::config::agreed::ConfigReceiver;
 use crate::config::registries;
 use crate::machine::state_dir::StateDir;
-use crate::pki::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys};
+use crate::pki::kubernetes_keys::{KubernetesCertificateIssuer, NodeKeys, demoted_hosts};
 use crate::process::clock;
 use crate::raft::RaftGroup;
 use crate::status::LocalNode;
@@ -48,9 +48,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SAVED_SPEC_DELAY: Duration = Duration::from_secs(10);
 
 /// The addresses and the additional names that certificates are issued for. Each address has the result of
-/// [`is_claimed`]: kubelet's certificate lacks it until it is free. The last value is true if they are sure to name the
-/// id of this worker.
-type Names = (Vec<(SocketAddr, bool)>, Vec<String>, bool);
+/// [`is_claimed`]: kubelet's certificate lacks it until it is free. The third value is true if they are sure to name the
+/// id of this worker. The last one has the result of [`demoted_hosts`].
+type Names = (Vec<(SocketAddr, bool)>, Vec<String>, bool, Vec<String>);
 
 /// Computes the spec, and keeps what need not change.
 #[derive(Debug)]
@@ -192,8 +192,10 @@ impl SpecSource {
         let mark =
             |own: SocketAddr| (own, is_claimed(&self.node.trust.borrow(), self.me, own.ip()));
         let has_id = self.node.status.is_worker_at(REVOCATION);
+        let demoted =
+            self.node.status.group().map_or_default(|group| demoted_hosts(&group.state()));
         let names: Names =
-            (registered.into_iter().flatten().map(mark).collect(), cert_sans, has_id);
+            (registered.into_iter().flatten().map(mark).collect(), cert_sans, has_id, demoted);
         if !names.0.iter().any(|(known, _)| known.ip() == address) {
             return Err(format!(
                 "the cluster does not know this node under its own address {address}; NAT is not supported"

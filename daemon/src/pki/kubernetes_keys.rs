@@ -188,7 +188,7 @@ impl<'a> KubernetesCertificateIssuer<'a> {
         let lines: Vec<_> = keys.map(|(name, key)| format!("{name} {}", *key.expose())).collect();
         all.keys.insert(KeyFile::EncryptionKeys, lines.join("\n"));
         let name = &self.member.name;
-        let own = ips(self.member).into_iter().map(|ip| ip.to_string()).chain([name.to_string()]);
+        let own = hosts(self.member).chain(demoted_hosts(self.state));
         let to_etcd = CertificateProfile::EtcdClient {
             common_name: etcd_clients::common_name(API_SERVER),
             lifetime: NODE_LIFETIME,
@@ -244,6 +244,16 @@ impl<'a> KubernetesCertificateIssuer<'a> {
         leaf::issue(self.authorities.get(profile.authority()), profile, key, self.now)
             .map_err(|error| chain(&error))
     }
+}
+
+/// Returns the addresses and names of the demoted nodes. They pass connections on, so every API server answers under them.
+pub(crate) fn demoted_hosts(state: &ClusterState) -> Vec<String> {
+    let demoted = state.members().filter(|member| state.demoted_index(&member.id).0 > 0);
+    demoted.flat_map(hosts).collect()
+}
+
+fn hosts(member: &Member) -> impl Iterator<Item = String> {
+    ips(member).into_iter().map(|ip| ip.to_string()).chain([member.name.to_string()])
 }
 
 /// Returns the certificates of each unit whose row has an identity.

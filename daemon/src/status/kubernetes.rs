@@ -63,6 +63,8 @@ pub struct KubernetesStatus {
     pub runtime: Option<Arc<ContainerRuntime>>,
     /// `None` until the API endpoint serves.
     pub balancer: Option<ApiServerBalancer>,
+    /// On a demoted node: `musterd` listens on the port of the API server.
+    pub holds_api_port: bool,
     /// `None` until DNS for pods serves.
     pub dns: Option<Arc<DnsCounters>>,
     /// `None` without the built-in pod network.
@@ -173,6 +175,10 @@ impl StatusWriter {
 
     pub fn set_balancer(&self, balancer: ApiServerBalancer) {
         self.node.send_modify(|node| node.kubernetes.balancer = Some(balancer));
+    }
+
+    pub fn set_holds_api_port(&self, holds: bool) {
+        self.node.send_modify(|node| node.kubernetes.holds_api_port = holds);
     }
 
     pub fn set_dns_counters(&self, counters: Arc<DnsCounters>) {

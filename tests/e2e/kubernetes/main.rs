@@ -1,12 +1,14 @@
 //! Kubernetes on real parts: its programs, containerd, runc, the CNI plugins, kubectl. Each test runs alone:
 //! the control plane of Kubernetes takes two cores while it starts.
 
+mod applications;
 mod availability;
 mod chart_app;
 mod chart_changes;
 mod chart_records;
 mod charts;
 mod clones;
+mod cluster_shutdown;
 mod components;
 mod cordons;
 mod debug;
@@ -22,6 +24,7 @@ mod images;
 mod import;
 mod interruptions;
 mod kubeadm;
+mod kubeconfigs;
 mod kubectl;
 mod kubelet_certificate;
 mod last_release;
@@ -48,6 +51,7 @@ mod runtime_upgrade;
 mod settings;
 mod shutdown;
 mod status;
+mod takeover;
 mod tunnel;
 mod unit_files;
 mod upgrade;

@@ -36,7 +36,7 @@ use crate::clock::{now, rfc3339};
 use crate::context::ClusterContext;
 use crate::files::{self, FileError};
 use crate::local::{ClusterRecord, KubeconfigRecord};
-use crate::output::{Printer, Render};
+use crate::output::{Printer, Render, non_empty, print_notice};
 
 /// Largest kubeconfig that is read, in bytes.
 const MAX_FILE: usize = 16 << 20;
@@ -144,10 +144,18 @@ impl Kubeconfig {
         };
         let (text, view) = self.merge(api, endpoints, &path, credential)?;
         if path == Path::new("-") {
-            return Ok(out.raw(text.as_bytes())?);
+            out.raw(text.as_bytes())?;
+        } else {
+            write(&path, &text)?;
+            out.show(&view)?;
         }
-        write(&path, &text)?;
-        Ok(out.show(&view)?)
+        if let Some(node) = &view.depends_on {
+            print_notice(&format!(
+                "this kubeconfig depends on one machine: kubectl fails while {node} is down\n\
+                 three control-plane nodes with a floating address avoid that; see docs/guide/access.md"
+            ));
+        }
+        Ok(())
     }
 
     async fn request_when_usable(
@@ -206,12 +214,20 @@ impl Kubeconfig {
         } else {
             json!({"exec": self.exec_config(api, endpoints)?})
         };
-        let server = self.server.or_else(|| published_server(api)).unwrap_or(reply.server);
+        // The cluster knows nothing about another URL that the operator gives.
+        let is_known = self.server.as_ref().is_none_or(|given| *given == reply.server);
+        let depends_on = non_empty(reply.depends_on).filter(|_| is_known);
+        let server = self.server.or_else(|| published_server(api)).unwrap_or(reply.server.clone());
+        let mut cluster =
+            json!({"server": server, "certificate-authority-data": encoded(&reply.authority_pem)});
+        if let Some(name) = non_empty(reply.tls_server_name).filter(|_| server == reply.server) {
+            cluster["tls-server-name"] = name.into();
+        }
         let entries = Entries {
             name: self.name.unwrap_or_else(|| {
                 format!("{}@{}", self.role.parts().0, api.context().description.cluster_name)
             }),
-            cluster: json!({"server": server, "certificate-authority-data": encoded(&reply.authority_pem)}),
+            cluster,
             user,
         };
         let known = if path == Path::new("-") { Zeroizing::default() } else { read(path)? };
@@ -220,7 +236,8 @@ impl Kubeconfig {
             .map_err(|why| KubeconfigError::Merge { path: path.to_owned(), why })?;
         let text = serde_saphyr::to_string(&config).map_err(io::Error::other)?;
         let expires = rfc3339(reply.expires_ms).filter(|_| self.embed);
-        Ok((text, KubeconfigView { file: path.to_owned(), context: entries.name, server, expires }))
+        let (file, context) = (path.to_owned(), entries.name);
+        Ok((text, KubeconfigView { file, context, server, expires, depends_on }))
     }
 
     async fn request(&self, api: &mut ApiClient) -> Result<(KubeconfigReply, KeyPair), CallError> {
@@ -381,17 +398,20 @@ fn write(path: &Path, text: &str) -> Result<(), FileError> {
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct KubeconfigView {
     file: PathBuf,
     context: String,
     server: String,
     /// `None` if kubectl gets new certificates by itself.
     expires: Option<String>,
+    /// The node without which `server` does not answer.
+    depends_on: Option<String>,
 }
 
 impl Render for KubeconfigView {
     fn prose(&self) -> String {
-        let Self { file, context, server, expires } = self;
+        let Self { file, context, server, expires, .. } = self;
         let until = expires.as_ref().map_or_default(|time| format!(" It is valid until {time}."));
         let option = if default_file().as_ref() == Some(file) {
             String::new()

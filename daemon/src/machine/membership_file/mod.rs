@@ -188,6 +188,11 @@ impl NodeMembership {
         self.authorities = blobs(&certificate.authorities);
     }
 
+    /// Returns true for a worker that was a control-plane node.
+    pub fn is_demoted(&self) -> bool {
+        self.role == Role::Worker && self.role_since.is_some()
+    }
+
     /// Returns the members that this node knows.
     pub fn directory(&self) -> MemberDirectory {
         self.peers.clone()

@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::components::{find_etcd, version_problem};
 use super::{CheckedStartup, Mount, cannot_listen, ports};
+use crate::machine::membership_file::NodeMembership;
 use crate::machine::state_dir::StateDir;
 use crate::process::fatal::FatalError;
 
@@ -43,6 +44,11 @@ impl CheckedStartup {
         }
         // A single problem keeps its exit code.
         problems.pop().map_or(Ok(()), Err)
+    }
+
+    /// Returns true for a worker that was a control-plane node.
+    pub(crate) fn is_demoted(&self) -> bool {
+        self.membership.as_ref().is_some_and(NodeMembership::is_demoted)
     }
 
     /// Logs an outdated etcd, and a missing tool for restores. Neither keeps a node from running.

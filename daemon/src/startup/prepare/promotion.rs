@@ -10,6 +10,7 @@ use muster_kubernetes::preflight;
 use muster_os::hardware::machine_ids;
 use muster_os::paths::is_muster_os;
 use muster_os::stored::PlatformFacts;
+use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT};
 use muster_types::{FeatureLevel, LogIndex, Role};
 use tracing::debug;
 
@@ -39,7 +40,10 @@ pub(crate) async fn check(node: Arc<LocalNode>, last_change: LogIndex) -> Result
     let host = KubernetesHost::inspect(&kubernetes.binaries, &directory)
         .with_cri_socket(kubernetes.cri_socket);
     let network = &kubernetes.network;
-    let own_ports = preflight::unit_port_problems(Role::Worker, network);
+    let mut own_ports = preflight::unit_port_problems(Role::Worker, network);
+    if node.status.get(|own| own.kubernetes.holds_api_port) {
+        own_ports.extend(preflight::port_problem(API_SERVER, API_SERVER_PORT));
+    }
     let mut problems = preflight::unit_port_problems(Role::ControlPlane, network);
     problems.retain(|problem| !own_ports.contains(problem));
     problems.extend(preflight::problems(&host, Role::ControlPlane, network, address).await);

@@ -24,6 +24,7 @@ use crate::api::watch::WatchCache;
 use crate::api::{ApiError, KubernetesApiClient, rbac};
 use crate::host::CONTAINERD_SOCKET;
 use crate::spec::{KeyFile, ServerKind};
+use crate::start_gate;
 
 /// Time limit of a probe.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +42,8 @@ pub(super) struct Prober {
     proven_at: Option<Instant>,
     /// The renewal of the node's lease that was seen first. It may be that of an earlier process.
     first_renewal: Option<String>,
+    /// The API server has been ready, and so its [`start_gate`] was opened.
+    has_opened_gate: bool,
     /// Only containerd uses it.
     pod_start: PodStartCheck,
 }
@@ -65,6 +68,7 @@ impl Prober {
             client,
             proven_at: None,
             first_renewal: None,
+            has_opened_gate: false,
             pod_start: PodStartCheck::new(log.clone()),
         }
     }
@@ -96,6 +100,9 @@ impl Prober {
 
     async fn check_api_server(&mut self) -> Result<(), UnitHealth> {
         self.ask("/readyz").await?;
+        if !std::mem::replace(&mut self.has_opened_gate, true) {
+            start_gate::open(&self.launcher.host).await;
+        }
         if self.proven_at.is_none() {
             rbac::apply(&mut self.client)
                 .await
