@@ -130,6 +130,36 @@ fn diff_and_apply_agree_beside_the_file_of_a_musterconfig_object() {
     });
 }
 
+/// The bug: only a dry run had these notices. They were added after the reply was committed with its request id.
+#[test]
+fn the_reply_to_a_change_says_what_a_patch_overrides_and_what_the_object_owns() {
+    scenario("apply-notices", |lab| {
+        let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1))?;
+        cluster.start_all()?;
+        cluster.until_complete()?;
+        let apply = |content: &str| {
+            let files = |name, content| json!({"files": [file(&cluster, name, content)]});
+            let own = json!({
+                "cluster": {"gitOps": {"enabled": true}},
+                "machine": files("shared", content),
+                "patches": [for_role("control-plane", &files("shared", "patched"))],
+            });
+            let directory = write(&cluster, "a.yaml", &own)?;
+            let of_object = json!({"machine": files("object", content)});
+            write(&cluster, muster_types::OBJECT_FILE, &of_object)?;
+            cluster
+                .ctl(&["config", "apply", "-f", &directory, "--no-preview", "-o", "json"])?
+                .json()
+        };
+        apply("one")?;
+        let problems = apply("two")?["problems"].to_string();
+        let missing = ["a patch overrides it", "the MusterConfig object owns these settings"]
+            .map(|notice| !problems.contains(notice));
+        ensure!(missing == [false; 2], "{problems}");
+        Ok(())
+    });
+}
+
 #[test]
 fn a_cluster_of_the_last_release_keeps_its_lists_until_the_upgrade_is_finished_and_loses_nothing() {
     scenario("lists-upgrade", |lab| {

@@ -57,6 +57,8 @@ impl Operations {
         let mut reply =
             spawn_blocking(move || compare(&compared_state, &compared.0, &compared.1, &files))
                 .await??;
+        // The caller gets the reply that is committed with the version, so nothing may be added afterwards.
+        reply.problems.extend(ownership_notice.into_iter().chain(override_notice));
         if let Some(dry_run) = dry_run {
             state.check_config(&apply, self.group.deadline_time())?;
             let request = node_checks::request(&apply.files, agreed::list_rule(&state));
@@ -89,8 +91,6 @@ impl Operations {
             }
             Box::pin(self.commit_config(caller, &state, (apply, [&old, &new]), &mut reply)).await?;
         }
-        reply.problems.extend(ownership_notice);
-        reply.problems.extend(override_notice);
         Ok(reply)
     }
 
@@ -103,12 +103,11 @@ impl Operations {
         reply: &mut wire::ApplyConfigReply,
     ) -> Result<(), OperationError> {
         if state.kubernetes().is_none() {
-            reply.problems = without_kubernetes(&reply.changes);
+            reply.problems.extend(without_kubernetes(&reply.changes));
         }
         let request = node_checks::request(&apply.files, agreed::list_rule(state));
         let unchecked = self.check_on_nodes(caller, &reply.changes, &request).await?;
         reply.problems.extend(unchecked);
-        // The caller gets the reply that is committed with the version.
         reply.problems.extend(Box::pin(self.test_bucket(caller, old_and_new)).await);
         let files = apply.files.clone();
         let outcome = self.commit(caller, Command::ApplyConfig(Box::new(apply)), reply).await?;
@@ -138,7 +137,7 @@ impl Operations {
             self.keep_new_problems(caller, &mut answers).await;
         }
         answers.retain(|node| !node.problems.is_empty() || !node.unreachable.is_empty());
-        reply.problems = answers;
+        reply.problems.extend(answers);
         let merging_nodes = losses::merging_nodes(&self.group.state(), &reply.changes);
         Ok(wire::ConfigLosses { manifests: Vec::new(), node_files, merging_nodes })
     }
