@@ -154,7 +154,7 @@ pub(super) fn closed_window(inputs: &HealthInputs) -> Option<Finding> {
 /// Describes the wait before the next node. Only the leader knows its end: it counts again after a pause or an election.
 pub(super) fn settling(inputs: &HealthInputs) -> Option<Finding> {
     let rollout =
-        running(inputs).filter(|one| !is_plan(one) && one.disrupted().next().is_none())?;
+        running(inputs).filter(|one| !is_plan(one) && one.unavailable().next().is_none())?;
     let control_plane = inputs.state.control_plane_ids();
     let is_blocked = needs_outage(inputs).or_else(|| closed_window(inputs)).is_some()
         || !inputs.silent.is_disjoint(&control_plane)
@@ -178,7 +178,7 @@ pub(super) fn settling(inputs: &HealthInputs) -> Option<Finding> {
 
 pub(super) fn progress(inputs: &HealthInputs) -> Option<Finding> {
     let (state, rollout) = (inputs.state, inputs.rollout.filter(|rollout| !is_plan(rollout))?);
-    let done = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Done).count();
+    let done = rollout.done_count();
     let all = counted(rollout.nodes.len(), "node");
     let mut parts = vec![format!("{} has done {done} of {all}", title(rollout))];
     let away: Vec<_> = rollout.disrupted().map(|node| state.name_or_id(&node.node)).collect();
@@ -187,6 +187,10 @@ pub(super) fn progress(inputs: &HealthInputs) -> Option<Finding> {
     } else if awaited_nodes(inputs).is_empty() {
         parts.extend(view::missing_release(state, rollout));
     }
+    let back: Vec<_> = rollout.returning().map(|(node, _)| view::name(state, &node.node)).collect();
+    parts.extend(
+        (!back.is_empty()).then(|| format!("it waits for the pods of {}", short_list(&back))),
+    );
     let others = state.rollouts().filter(|other| other.id != rollout.id);
     let deferred = others.filter(|other| other.phase == RolloutPhase::Running);
     parts.extend(deferred.map(|other| format!("{} follows in its window", title(other))));

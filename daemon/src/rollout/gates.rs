@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 fn is_overdue_repair(state: &ClusterState, rollout: &Rollout, now: UnixMillis) -> bool {
     let begun = rollout.nodes.iter().filter(|node| node.progress != NodeProgress::Waiting);
     let deadline = rollout.options.deadline.as_duration();
-    state.object_change().is_some_and(|it| it.is_taken_back() && it.nonce == rollout.nonce)
+    state.takes_object_back(rollout)
         && begun.map(|node| now.saturating_duration_since(node.since)).all(|age| age > deadline)
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod kubernetes_upgrade;
 pub(crate) mod maintenance;
 pub mod observer;
 pub(crate) mod orders;
+pub(crate) mod pods;
 pub mod scrub;
 pub mod slot_request;
 pub mod user_check;

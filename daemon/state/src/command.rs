@@ -35,7 +35,8 @@ pub use self::request_id::RequestId;
 pub use self::restore::{BeginEtcdRestore, EtcdRestoreStep, RestoredEtcd};
 pub use self::roles::{ChangeRoles, Promotion, RecordNodeFile, SetStandby};
 pub use self::rollout::{
-    ControlRollout, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout, TakeSlot,
+    ControlRollout, PodsStep, RolloutAction, RolloutStep, SlotChange, StartRollout, StepRollout,
+    TakeSlot,
 };
 use super::authorities::ClusterAuthorities;
 use super::codec::is_default;

@@ -33,7 +33,8 @@ use crate::{
 };
 
 /// Fields of the state whose keys are data.
-const MAPS: [&str; 12] = [
+const MAPS: [&str; 13] = [
+    "by_node",
     "config_files",
     "consents",
     "files",
@@ -162,6 +163,7 @@ fn later_commands() -> Vec<(&'static str, Command)> {
     commands.push(("enable-dual-stack", crate::tests::kubernetes::enable_dual_stack()));
     commands.extend(crate::restore::tests::samples().into_iter().chain(merging::samples()));
     commands.extend(crate::rebuild::tests::samples());
+    commands.extend(crate::tests::pods::samples());
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands.push(("record-progress", Command::RecordProgress(crate::progress::tests::sample())));
     commands
@@ -563,6 +565,7 @@ fn optional_fields_are_read_as_they_were_written() {
     let mut removed = ClusterState::default();
     removed.audit.removed_releases.push((release(2).digest, release(2).version));
     guarded("cluster-state-with-removed-release", &removed);
+    guarded("rollout-with-pods", &crate::tests::pods::sample_rollout());
     guarded("rollout-reencrypted", &Rollout { has_reencrypted: true, ..rollout });
 
     let mut replica = TestReplica::with_etcd(3);

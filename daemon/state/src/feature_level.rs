@@ -16,7 +16,7 @@ use super::{
     AuditActor, ClusterState, Command, CommandOutcome, CommandRefusal, Member, OPERATOR_CHANGES,
     ObservedEvent, RefusalKind,
 };
-use crate::command::{SlotChange, TakeSlot};
+use crate::command::{ControlRollout, RolloutAction, SlotChange, TakeSlot};
 use crate::rollout::SlotOperation;
 
 /// The highest level that this version supports.
@@ -98,6 +98,12 @@ pub const MERGING: FeatureLevel = FeatureLevel(7);
 /// Gates of rollouts on objects of Kubernetes.
 const GATES: FeatureLevel = FeatureLevel(6);
 
+/// The level from which a rollout waits for the pods of its nodes.
+pub const AWAITED_PODS: FeatureLevel = FeatureLevel(7);
+
+/// The level from which the object in Kubernetes may choose a drain policy.
+pub const OBJECT_DRAIN_POLICY: FeatureLevel = FeatureLevel(7);
+
 /// The level from which a node that stops itself leaves its reason with the cluster.
 pub const STOP_REASONS: FeatureLevel = FeatureLevel(7);
 
@@ -113,6 +119,9 @@ pub const ONE_HISTORY: FeatureLevel = FeatureLevel(7);
 /// The level of backups of the whole cluster, and of rebuilds. From it on, every API server has the cluster's id in its
 /// certificate.
 pub const BACKUPS: FeatureLevel = FeatureLevel(7);
+
+/// The level of operators that may only shut the cluster down.
+const SHUTDOWN_ROLE: FeatureLevel = FeatureLevel(7);
 
 /// The highest level that this build supports. The tests have a build of a synthetic next version.
 pub const SUPPORTED: FeatureLevel =
@@ -139,6 +148,7 @@ impl Command {
             Self::Once(once) => once.command.feature_level().max(REQUEST_IDS),
             Self::SetFirstReleaseKeys(_) => FIRST_RELEASE_KEYS,
             Self::SetBackupKey(_) | Self::BeginRebuild(_) | Self::FinishRebuild(_) => BACKUPS,
+            Self::PutOperator(put) if put.role == muster_types::OperatorRole::Shutdown => SHUTDOWN_ROLE,
             Self::Remove(remove) if remove.erases_keys => KEY_ERASURE,
             Self::DeclareDestroyed(declare) if matches!(declare.by, AuditActor::Node(_)) => KEY_ERASURE,
             Self::Remove(RemoveMember { by: AuditActor::RemoteOperator(_), .. })
@@ -162,6 +172,9 @@ impl Command {
             Self::ChangeRoles(_)
             | Self::SetStandby(_)
             | Self::ChangeSlot(SlotChange::Take(TakeSlot { operation: SlotOperation::Demote, .. })) => ROLE_CHANGES,
+            Self::StepRollout(StepRollout { step: RolloutStep::Pods(_), .. })
+            | Self::ControlRollout(ControlRollout { action: RolloutAction::SkipPod { .. }, .. }) => AWAITED_PODS,
+            Self::RecordObjectChange(it) if it.change.request.rollout.drain_policy != DrainPolicy::Pause => OBJECT_DRAIN_POLICY,
             Self::RecordObjectChange(_) => GITOPS,
             Self::RecordNodeFile(_) => NODE_FILES,
             Self::GiveWay(_) | Self::AbsorbCluster(_) => MERGING,

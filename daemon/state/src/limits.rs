@@ -64,6 +64,10 @@ pub const MAX_ROLLOUT_TIME: Duration = Duration::from_hours(24);
 pub const MAX_ROLLOUT_CONDITIONS: usize = 8;
 /// Bytes of each.
 pub const MAX_ROLLOUT_CONDITION: usize = 512;
+/// Pods of one node that a rollout waits for. kubelet runs 110 by default.
+pub const MAX_NOTED_PODS: usize = 500;
+/// Bytes of the name of an object of Kubernetes.
+pub const MAX_OBJECT_NAME: usize = 253;
 /// Bytes of the reason for a pause or a failure.
 pub const MAX_ROLLOUT_REASON: usize = 512;
 

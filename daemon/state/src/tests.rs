@@ -17,6 +17,7 @@ pub(crate) mod key_holders;
 pub(crate) mod kubernetes;
 mod operators;
 mod planner;
+pub(crate) mod pods;
 mod power;
 pub(crate) mod registry;
 mod releases;

@@ -105,7 +105,11 @@ objects! {
         containers: Vec<Container>, init_containers: Vec<Container>, tolerations: Vec<Toleration>,
         readiness_gates: Vec<ReadinessGate>, security_context: PodSecurityContext,
     }
-    Container { name: String, restart_policy: String, ports: Vec<ContainerPort> }
+    Container {
+        name: String, restart_policy: String, ports: Vec<ContainerPort>,
+        readiness_probe: Option<Probe>, startup_probe: Option<Probe>,
+    }
+    Probe { period_seconds: i64 }
     ContainerPort { name: Option<String>, protocol: Option<String>, container_port: i64, host_port: i64 }
     Toleration { key: String, value: String, effect: String, toleration_seconds: Option<i64> }
     ReadinessGate { condition_type: String }
@@ -142,7 +146,7 @@ objects! {
     ClaimRetention { when_scaled: String }
     WorkloadStatus {
         observed_generation: i64, replicas: i64, ready_replicas: i64, updated_replicas: i64,
-        desired_number_scheduled: i64, number_ready: i64, updated_number_scheduled: i64,
+        desired_number_scheduled: i64, current_number_scheduled: i64, number_ready: i64, updated_number_scheduled: i64,
         current_revision: String, update_revision: String, conditions: Vec<Condition>,
     }
 }
@@ -150,7 +154,7 @@ objects! {
 objects! {
     Service { metadata: Metadata, spec: ServiceSpec }
     ServiceSpec {
-        r#type: String, external_name: String, ports: Vec<ServicePort>,
+        r#type: String, external_name: String, ports: Vec<ServicePort>, selector: Labels,
         #[serde(rename = "clusterIP")] cluster_ip: String,
         #[serde(rename = "clusterIPs")] cluster_ips: Vec<String>,
         #[serde(rename = "externalIPs")] external_ips: Vec<String>,
@@ -212,7 +216,7 @@ objects! {
     ReleaseSpec { image: String, image_pull_secret: Option<String>, #[serde(rename = "plainHTTP")] plain_http: bool }
     RolloutSpec {
         windows: Vec<String>, settle: Option<String>, deadline: Option<String>, canary_time: Option<String>,
-        max_unavailable: Option<i64>, allow_outage: bool,
+        max_unavailable: Option<i64>, allow_outage: bool, drain_policy: Option<String>,
     }
     MusterConfigStatus { release: Option<String>, conditions: Vec<Condition> }
 }

@@ -3,9 +3,11 @@
 mod boot_settings;
 mod can_go;
 mod changes;
+mod cluster_shutdown;
 pub(crate) mod components;
 mod power;
 mod restart;
+mod restarted;
 mod rollback;
 mod start;
 mod view;
@@ -65,13 +67,23 @@ pub(crate) struct Status {
     watch: bool,
 }
 
-/// Leave a node out that waits or has failed
+/// Leave a node out that waits or has failed, or stop waiting for pods
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  musterctl rollout skip worker-2")]
+#[command(after_help = "Examples:\n  \
+    musterctl rollout skip worker-2       the node; if it is returning, all its pods\n  \
+    musterctl rollout skip shop/db-0      one pod that does not return")]
 pub(crate) struct Skip {
-    /// Name or node id
-    #[arg(value_name = "NAME", value_parser = parse::node, add = candidates::members())]
+    /// Name or id of a node, or NAMESPACE/NAME of a pod
+    #[arg(value_name = "NAME", value_parser = node_or_pod, add = candidates::members())]
     name: String,
+}
+
+fn node_or_pod(text: &str) -> Result<String, String> {
+    match text.split('/').collect::<Vec<_>>()[..] {
+        [node] => parse::node(node),
+        [namespace, pod] if !namespace.is_empty() && !pod.is_empty() => Ok(text.to_owned()),
+        _ => Err("a pod is named NAMESPACE/NAME, as in `musterctl rollout status`".to_owned()),
+    }
 }
 
 /// End the rollout; a node that is disrupted now still returns
@@ -126,7 +138,9 @@ impl RolloutCommand {
         let before = list_rollouts(api).await?;
         let id = named.unwrap_or_else(|| before.rollouts.last().map_or(0, |rollout| rollout.id));
         let idempotency = idempotency(action, before.rollouts.last());
-        let request = ControlRolloutRequest { id, action: action.into(), node, force };
+        let (node, pod) =
+            if node.contains('/') { (String::new(), node) } else { (node, String::new()) };
+        let request = ControlRolloutRequest { id, action: action.into(), node, force, pod };
         let what = "control the rollout";
         let ControlRolloutReply { rollout } = api
             .call(idempotency, what, request, async |client, request| {

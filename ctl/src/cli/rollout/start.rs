@@ -15,6 +15,7 @@ use muster_types::kubernetes::restarts_without_outage;
 use muster_types::text::counted;
 
 use super::components::ComponentChange;
+use super::restarted::{MUSTERD, Restarted};
 use super::view::{RolloutView, is_rollback, last_change};
 use super::watch::{Goal, follow};
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -37,7 +38,7 @@ pub(crate) struct Start {
     /// Time for which nodes must be ready before the next one follows
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "10s")]
     settle: Duration,
-    /// Time after which a node that is not ready again pauses the rollout
+    /// Time after which a node that is not ready again pauses the rollout; its pods then get the same time
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "5m")]
     deadline: Duration,
     /// Pause after this number of nodes, until `musterctl rollout resume`
@@ -350,8 +351,12 @@ impl Start {
         let phases = if matches!(kind, Some(Kind::Rotate(_))) { 3 } else { 1 };
         let rounds = (phases, stages_left(rollout.as_ref()));
         let may_cause_outage = !is_without_outage(kind);
+        let restarts = match rollout.as_ref().filter(|_| self.dry_run) {
+            Some(plan) => Restarted::of(plan, api).await?,
+            None => Vec::new(),
+        };
         let view = RolloutView::new(rollout, waiting_for, now).with_conditions(conditions);
-        out.show(&view.with_changes(changes))?;
+        out.show(&view.with_changes(changes).with_restarts(restarts))?;
         if self.dry_run {
             let members = api.list_members().await?.members;
             out.note(&estimate(&nodes, &members, self.settle, self.max_unavailable, rounds));
@@ -436,7 +441,7 @@ fn needs_outage(nodes: &[Node], members: &[Member]) -> bool {
 }
 
 fn is_without_outage(kind: Option<&Kind>) -> bool {
-    matches!(kind, Some(Kind::RestartUnit(restart)) if restarts_without_outage(&restart.unit))
+    matches!(kind, Some(Kind::RestartUnit(restart)) if restart.unit == MUSTERD || restarts_without_outage(&restart.unit))
 }
 
 /// Describes the duration of a plan.

@@ -6,14 +6,16 @@ use muster_messages::operator::{Check, ListRolloutsReply, Rollout};
 use serde::Serialize;
 
 use super::components::ComponentChange;
+use super::restarted::Restarted;
 use crate::cli::conditions::ConditionView;
 use crate::clock::{format_span, rfc3339};
 use crate::output::{Render, non_empty, or_dash, table};
 
-const WORST_FIRST: [Progress; 6] = [
+const WORST_FIRST: [Progress; 7] = [
     Progress::Failed,
     Progress::Abandoned,
     Progress::Disrupted,
+    Progress::Returning,
     Progress::Waiting,
     Progress::Skipped,
     Progress::Done,
@@ -31,6 +33,9 @@ pub(super) struct RolloutView {
     /// Only in the plan of an upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     changes: Option<Vec<ComponentChange>>,
+    /// Only in a plan.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    restarts: Vec<Restarted>,
     #[serde(skip)]
     lacks_majority: bool,
     #[serde(skip)]
@@ -58,6 +63,8 @@ struct RolloutData {
     stage: Stage,
     #[serde(skip)]
     kind: Option<Kind>,
+    #[serde(skip)]
+    is_paused_for_pods: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -141,6 +148,7 @@ impl From<Rollout> for RolloutData {
             nodes: nodes.into_iter().map(NodeData::from).collect(),
             stage,
             kind,
+            is_paused_for_pods: rollout.is_paused_for_pods,
         }
     }
 }
@@ -200,6 +208,12 @@ impl RolloutData {
     /// Names the worst node and the next command, if a person may have to act.
     fn advice(&self, lacks_majority: bool) -> Option<String> {
         self.id?;
+        let is_returning = |node: &NodeData| node.progress == Progress::Returning.word();
+        if self.is_paused_for_pods && self.nodes.iter().any(is_returning) {
+            let advice = "repair the pod, or go on without it: musterctl rollout skip NAMESPACE/POD; \
+                then musterctl rollout resume";
+            return Some(format!("\ntry: {advice}"));
+        }
         let worst = self.nodes.iter().filter(|node| Some(&node.progress) == self.status.as_ref());
         // Of several, the last one has caused the pause.
         let NodeData { name, progress, is_undrained, .. } = worst.max_by_key(|node| node.since)?;
@@ -254,6 +268,7 @@ impl RolloutView {
             waiting_for,
             conditions: Vec::new(),
             changes: None,
+            restarts: Vec::new(),
             lacks_majority: false,
             is_pause_in_error: false,
             now,
@@ -278,6 +293,10 @@ impl RolloutView {
 
     pub(super) fn with_changes(self, changes: Option<Vec<ComponentChange>>) -> Self {
         Self { changes, ..self }
+    }
+
+    pub(super) fn with_restarts(self, restarts: Vec<Restarted>) -> Self {
+        Self { restarts, ..self }
     }
 
     /// Returns the last change of each node as a line, oldest first.
@@ -328,6 +347,10 @@ impl Render for RolloutView {
         if let Some(changes) = self.changes.as_ref().filter(|changes| !changes.is_empty()) {
             text.push('\n');
             text.push_str(&ComponentChange::list(changes));
+        }
+        if !self.restarts.is_empty() {
+            text.push('\n');
+            text.push_str(&Restarted::list(&self.restarts));
         }
         // The first line and the table show these two.
         let conditions = self

@@ -11,6 +11,7 @@ use muster_state::rollout::{
 };
 use muster_state::{AuditActor, ClusterState, Command, CommandRefusal, RefusalKind};
 use muster_types::LogIndex;
+use muster_types::text::sanitize;
 use tonic::Status;
 
 use super::OperatorContext;
@@ -121,9 +122,11 @@ impl OperatorContext {
         rollout: &Rollout,
     ) -> Result<wire::ListRolloutsReply, Status> {
         if rollout.phase != RolloutPhase::Running && rollout.disrupted().next().is_none() {
+            let mut waiting_for = Vec::new();
             let conditions =
-                self.operations.rollout_conditions(state, rollout, None, &mut Vec::new()).await;
-            return Ok(wire::ListRolloutsReply { conditions, ..Default::default() });
+                self.operations.rollout_conditions(state, rollout, None, &mut waiting_for).await;
+            waiting_for.retain(|_| rollout.has_returning());
+            return Ok(wire::ListRolloutsReply { waiting_for, conditions, ..Default::default() });
         }
         let nodes = relevant(state, rollout, &self.operations.liveness());
         let observed = self.operations.observe(state, Some(rollout), nodes).await?;
@@ -190,6 +193,9 @@ fn parse_control(
         Action::Pause => RolloutAction::Pause,
         Action::Resume => RolloutAction::Resume,
         Action::Retry => RolloutAction::Retry,
+        Action::Skip if !request.pod.is_empty() => {
+            RolloutAction::SkipPod { pod: sanitize(&request.pod) }
+        }
         Action::Skip => RolloutAction::Skip { node: state.find(&request.node)?.id },
         Action::Abort => RolloutAction::Abort { force: request.force },
     };

@@ -54,6 +54,7 @@ fn restart(state: &ClusterState, nodes: &[u8]) -> Rollout {
         stage: None,
         converges: false,
         left_out: 0,
+        pods: muster_state::rollout::AwaitedPods::default(),
     }
 }
 

@@ -21,7 +21,7 @@ use crate::operation_error::OperationError;
 use crate::operations::context::{Caller, Operations};
 use crate::pki::etcd_clients as clients;
 use crate::rollout::observer::{RolloutObserver, relevant};
-use crate::rollout::{convergence, gates};
+use crate::rollout::{convergence, gates, pods};
 
 /// Time limit for the group to confirm that it has a majority.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -95,6 +95,9 @@ impl Operations {
             reasons.extend(closed.clone());
             inputs.probes.closed_gates = closed;
         }
+        let now = self.group.deadline_time();
+        let waits = pods::reasons(&self.node.status, state, (rollout, observed), now);
+        reasons.extend(Box::pin(waits).await);
         conditions::explain_rollout(&inputs, reasons)
     }
 

@@ -16,7 +16,7 @@ use muster_state::{AuditActor, ClusterState, Command, CommandOutcome};
 use muster_types::error::chain;
 use muster_types::text::sanitize;
 use muster_types::{NodeId, NodeName};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -24,7 +24,7 @@ use self::safeguards::Safeguards;
 use crate::operation_error::{ErrorKind, OperationError};
 use crate::raft::{GroupError, RaftGroup};
 use crate::rollout::observer::{RolloutObserver, relevant};
-use crate::rollout::{convergence, holds};
+use crate::rollout::{convergence, holds, pods};
 
 /// Interval between two observations.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -52,7 +52,9 @@ pub async fn run(
     let members = Arc::clone(&operators);
     let converging = convergence::run(observer.onlooker(), move || members.liveness());
     let converging = stop.run_until_cancelled(Box::pin(converging));
-    tokio::join!(holds, converging, Box::pin(run_rollouts(operators, observer, &stop)));
+    let pods = pods::run(observer.group().clone(), observer.own().node.status.clone());
+    let pods = stop.run_until_cancelled(Box::pin(pods));
+    tokio::join!(holds, converging, pods, Box::pin(run_rollouts(operators, observer, &stop)));
 }
 
 async fn run_rollouts(
@@ -79,7 +81,8 @@ async fn run_rollouts(
             Some(Ok(_)) => {}
             Some(Err(_)) | None => return,
         }
-        if group.is_leader() {
+        let returning = pods::returning(&group.state());
+        if group.is_leader() && !observer.own().node.status.cluster_shutdown().has_begun() {
             match stop
                 .run_until_cancelled(Box::pin(proceed(
                     &group,
@@ -97,7 +100,9 @@ async fn run_rollouts(
         } else {
             observer.forget();
         }
-        if stop.run_until_cancelled(sleep(INTERVAL)).await.is_none() {
+        // The next node follows as soon as the pods of the last one are back.
+        let changed = states.wait_for(|state| pods::returning(state) != returning);
+        if stop.run_until_cancelled(timeout(INTERVAL, changed)).await.is_none() {
             return;
         }
     }
@@ -162,6 +167,9 @@ async fn proceed(
     let observed_at = Instant::now();
     loop {
         let step = match plan.decision.clone() {
+            RolloutDecision::Propose(RolloutStep::Halt { .. }) if was_just_off(observer, &plan) => {
+                return Ok(false);
+            }
             RolloutDecision::Propose(step) => step,
             RolloutDecision::HandOver => {
                 group.hand_over().await;
@@ -181,6 +189,15 @@ async fn proceed(
             None => return Ok(true),
         }
     }
+}
+
+/// Returns true if a node's deadline would count the time for which the whole cluster was off. It begins again at the switch-on.
+fn was_just_off(observer: &RolloutObserver, Plan { rollout, .. }: &Plan) -> bool {
+    let (node, now) = (&observer.own().node, observer.group().deadline_time());
+    let uptime = node.started.elapsed();
+    node.status.cluster_shutdown().is_switching_on()
+        && uptime < rollout.options.deadline.as_duration()
+        && rollout.disrupted().any(|holder| now.saturating_duration_since(holder.since) > uptime)
 }
 
 /// Removes the node of a reset. A refusal pauses the rollout; a failure that may pass does so after the deadline.
@@ -286,6 +303,7 @@ fn log_step(state: &ClusterState, rollout: &Rollout, step: &RolloutStep) {
         RolloutStep::FreeSlot { node, failure, .. } => {
             info!(rollout, node = state.name_or_id(node), failure, "freeing the disruption slot");
         }
+        RolloutStep::Pods(step) => debug!(rollout, ?step, "step of the wait for pods"),
         RolloutStep::Reencrypt => info!(rollout, "dropping the old key for Secrets"),
         RolloutStep::Halt { reason } => info!(rollout, reason, "pausing the rollout"),
     }

@@ -1,5 +1,5 @@
 //! Safeguards right before a node gets the disruption slot, and before the node gives it back: a copy of etcd's
-//! data, a comparison of states, and the operator's own checks. Also the re-encryption of Secrets before their old key
+//! data, a look at the pods, a comparison of states, and the operator's own checks. Also the re-encryption of Secrets before their old key
 //! is dropped. Each may pause the rollout.
 
 use std::collections::BTreeSet;
@@ -25,6 +25,7 @@ use crate::pki::etcd_clients::EtcdClients;
 use crate::process::clock;
 use crate::raft::RaftGroup;
 use crate::rollout::gates;
+use crate::rollout::pods::PodGuard;
 use crate::rollout::user_check::{self, UserCheckPhase};
 use crate::status::LocalNode;
 use crate::status::StatusReader;
@@ -35,6 +36,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Age at which a copy is made again, if the first node still waits.
 const MAX_COPY_AGE: Duration = Duration::from_mins(1);
+
+/// Age at which the look at the pods of the next node is repeated before its grant.
+const MAX_LOOK_AGE: Duration = Duration::from_secs(1);
 
 /// Time limit for a node to report the digest of its state.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,6 +67,7 @@ pub(super) struct Safeguards {
     group: RaftGroup,
     status: StatusReader,
     etcd: EtcdClients,
+    pods: PodGuard,
     /// The rollout before which this node has copied etcd's data, and the time of the copy.
     copied_for: Option<(LogIndex, Instant)>,
     /// Failures of the copy, or of the re-encryption.
@@ -75,6 +80,7 @@ impl Safeguards {
     pub(super) fn new(node: &LocalNode, group: RaftGroup) -> Self {
         Self {
             paths: Arc::clone(&node.paths),
+            pods: PodGuard::new(&group, &node.status),
             group,
             status: node.status.clone(),
             etcd: EtcdClients::default(),
@@ -117,28 +123,8 @@ impl Safeguards {
             rollout.phase == RolloutPhase::Aborted,
         );
         let result = match &step {
-            RolloutStep::Grant { .. }
-                if !Box::pin(gates::closed(state, rollout, &self.status)).await.is_empty() =>
-            {
-                return None;
-            }
             RolloutStep::Grant { node, .. } => {
-                let name = state.name_or_id(node);
-                match self.copy_etcd(state, rollout, node).await {
-                    Ok(()) => {
-                        user_check::run(
-                            checks,
-                            &self.paths.config_dir,
-                            &name,
-                            UserCheckPhase::Before,
-                        )
-                        .await
-                    }
-                    Err(error) => Err(format!(
-                        "etcd's data cannot be saved before {name} is disrupted: {}",
-                        self.failures.give_up(rollout.id, &chain(&error))?
-                    )),
-                }
+                Box::pin(self.before_grant(state, rollout, *node)).await?
             }
             &RolloutStep::FreeSlot { node, granted_at, failure: None }
                 if is_upgrade || !is_aborted =>
@@ -172,9 +158,36 @@ impl Safeguards {
                     self.failures.give_up(rollout.id, &why)?
                 )),
             },
-            RolloutStep::FreeSlot { .. } | RolloutStep::Halt { .. } => Ok(()),
+            RolloutStep::FreeSlot { .. } | RolloutStep::Halt { .. } | RolloutStep::Pods(_) => {
+                Ok(())
+            }
         };
         Some(result.map_or_else(|reason| RolloutStep::Halt { reason }, |()| step))
+    }
+
+    /// Returns `None` while the node must wait. The error pauses the rollout.
+    async fn before_grant(
+        &mut self,
+        state: &ClusterState,
+        rollout: &Rollout,
+        node: NodeId,
+    ) -> Option<Result<(), String>> {
+        if !Box::pin(gates::closed(state, rollout, &self.status)).await.is_empty()
+            || !self.pods.lets_go(state, rollout, node).await
+        {
+            return None;
+        }
+        let (name, looked_at) = (state.name_or_id(&node), Instant::now());
+        if let Err(error) = self.copy_etcd(state, rollout, &node).await {
+            return Some(Err(format!(
+                "etcd's data cannot be saved before {name} is disrupted: {}",
+                self.failures.give_up(rollout.id, &chain(&error))?
+            )));
+        }
+        let (checks, directory) = (&rollout.options.checks, &self.paths.config_dir);
+        let checked = user_check::run(checks, directory, &name, UserCheckPhase::Before).await;
+        let is_old = checked.is_ok() && looked_at.elapsed() > MAX_LOOK_AGE;
+        (!is_old || self.pods.lets_go(state, rollout, node).await).then_some(checked)
     }
 
     async fn reencrypt(&mut self) -> Result<(), String> {

@@ -7,9 +7,10 @@ use muster_config::{ClusterConfig, SecretKey, object_file, with_object_file};
 use muster_kubernetes_objects::{MusterConfigSpec, ReleaseSpec, RolloutSpec};
 use muster_registry::parse_reference;
 use muster_state::ClusterState;
+use muster_state::feature_level::OBJECT_DRAIN_POLICY;
 use muster_state::gitops::{ObjectRelease, ObjectRequest, ObjectRollout};
 use muster_state::limits::MAX_ROLLOUT_TIME;
-use muster_state::rollout::MaintenanceWindow;
+use muster_state::rollout::{DrainPolicy, MaintenanceWindow};
 use muster_types::DurationMillis;
 use muster_types::time::whole_millis;
 
@@ -37,6 +38,10 @@ pub(super) fn parse(spec: &MusterConfigSpec, secrets: &Secrets) -> Result<Object
 
 /// Checks the settings together with the other files of the configuration.
 pub(super) fn check(state: &ClusterState, request: &ObjectRequest) -> Result<(), String> {
+    if request.rollout.drain_policy != DrainPolicy::Pause {
+        let enabled = state.check_feature_level(OBJECT_DRAIN_POLICY);
+        enabled.map_err(|refusal| format!("spec.rollout.drainPolicy: {}", refusal.message))?;
+    }
     let files = state.current_revision().map_or_default(|current| current.files.clone());
     let parsed = ClusterConfig::parse(&with_object_file(&files, request.file.as_deref()));
     parsed.map(drop).map_err(|error| error.in_object())
@@ -78,6 +83,16 @@ fn rollout(rollout: &RolloutSpec) -> Result<ObjectRollout, String> {
         canary_time: time("canaryTime", rollout.canary_time.as_deref())?,
         max_unavailable: rollout.max_unavailable.and_then(|it| it.try_into().ok()).unwrap_or(1),
         allow_outage: rollout.allow_outage,
+        drain_policy: match rollout.drain_policy.as_deref() {
+            None | Some("pause") => DrainPolicy::Pause,
+            Some("skip") => DrainPolicy::Skip,
+            Some("force") => DrainPolicy::Force,
+            Some(other) => {
+                return Err(format!(
+                    "spec.rollout.drainPolicy: {other:?} is none of pause, skip and force"
+                ));
+            }
+        },
     };
     let settle = options.settle.map_or(UPGRADE_SETTLE, DurationMillis::as_duration);
     if options.deadline.map_or(DEADLINE, DurationMillis::as_duration) <= settle {

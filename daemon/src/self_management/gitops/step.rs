@@ -1,6 +1,7 @@
 //! The leader's next step in a change from the object. Pure. It depends on the replicated state and on what the nodes say,
 //! so any new leader continues where the last one stopped.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,9 @@ use muster_messages::{ConfigProgress, NeededRestart};
 use muster_release::Digest;
 use muster_state::command::RolloutAction;
 use muster_state::gitops::{EtcdHistory, OBJECT_ACTOR, ObjectChange, ObjectPhase, ObjectRequest};
-use muster_state::rollout::{Disruption, NodeProgress, PauseReason, RolloutNode, RolloutPhase};
+use muster_state::rollout::{
+    Disruption, DrainPolicy, NodeProgress, PauseReason, RolloutNode, RolloutPhase, view,
+};
 use muster_state::{ClusterState, ConfigRevision, Member, Rollout};
 use muster_types::time::whole_millis;
 use muster_types::{DurationMillis, LogIndex, OBJECT_FILE, UnixMillis};
@@ -171,9 +174,10 @@ impl<'a> Situation<'a> {
             rollout.awaits_window(self.now)
                 || matches!(
                     rollout.phase,
-                    RolloutPhase::Finished | RolloutPhase::Paused(PauseReason::Canaries)
+                    RolloutPhase::Finished
+                        | RolloutPhase::Paused(PauseReason::Canaries | PauseReason::Pods { .. })
                 )
-                || rollout.disrupted().next().is_none() && !rollout.has_upgraded_a_node()
+                || rollout.unavailable().next().is_none() && !rollout.has_upgraded_a_node()
         };
         change.is_over() || !change.is_taken_back() && self.own_rollout(change).is_none_or(is_idle)
     }
@@ -368,7 +372,8 @@ impl<'a> Situation<'a> {
 
     /// Returns `None` if nothing is left to restart. A node that is off gets its turn from [`Self::catch_up`].
     fn restart(self, change: &ObjectChange, max_rounds: u32) -> Option<Step> {
-        let nodes: Vec<_> = self.configs().collect();
+        let undrained = self.undrained(change);
+        let nodes: Vec<_> = self.configs().filter(|node| !undrained.contains(&node.node)).collect();
         let is_behind = |node: &&wire::NodeConfigStatus| {
             // It cannot read the configuration, and the release may be its cure.
             let is_stuck = self.is_excused(change, node) && node.failures().next().is_some();
@@ -387,6 +392,16 @@ impl<'a> Situation<'a> {
                 &format!("{} still runs with earlier settings", needed.nodes[0]),
             ),
         )
+    }
+
+    /// Returns the nodes that the drain policy has left out of this phase. A further round would only drain them again.
+    fn undrained(self, change: &ObjectChange) -> BTreeSet<String> {
+        let own = self.state.rollouts().rev().filter(|it| it.created_by == OBJECT_ACTOR);
+        let rounds = own.take(change.round as usize);
+        let rounds = rounds.filter(|it| it.options.drain_policy == DrainPolicy::Skip);
+        let nodes = rounds.flat_map(|rollout| &rollout.nodes);
+        let skipped = nodes.filter(|node| node.progress == NodeProgress::Skipped);
+        skipped.map(|node| self.state.name_or_id(&node.node)).collect()
     }
 
     fn upgrade(self, change: &ObjectChange) -> Step {
@@ -466,6 +481,7 @@ impl<'a> Situation<'a> {
             canaries: (!is_repair).into(),
             allow_outage: own.allow_outage,
             windows: if is_repair { Vec::new() } else { own.windows.clone() },
+            drain_policy: view::drain_policy(own.drain_policy).into(),
             ..wire::RolloutOptions::default()
         };
         Step::Start(Box::new(wire::StartRolloutRequest {
@@ -493,9 +509,23 @@ impl<'a> Situation<'a> {
                 record(change.failed(&format!("an operator has aborted rollout {id}")))
             }
             (RolloutPhase::Paused(PauseReason::Canaries), _) => self.judge_canary(change, rollout),
-            (RolloutPhase::Paused(PauseReason::ByLeader { reason }), _) => {
-                self.take_back(change, &format!("rollout {id} has stopped: {reason}"))
+            (RolloutPhase::Paused(PauseReason::Pods { node, .. }), _)
+                if !rollout.pods.by_node.contains_key(node) =>
+            {
+                Step::Control(id, RolloutAction::Resume)
             }
+            // The nodes have accepted the release, and an application may be slow for reasons of its own.
+            (RolloutPhase::Paused(PauseReason::Pods { reason, .. }), _)
+                if change.phase == ObjectPhase::Upgrade =>
+            {
+                Step::Wait(format!("rollout {id} is paused: {reason}"))
+            }
+            (
+                RolloutPhase::Paused(
+                    PauseReason::ByLeader { reason } | PauseReason::Pods { reason, .. },
+                ),
+                _,
+            ) => self.take_back(change, &format!("rollout {id} has stopped: {reason}")),
             (RolloutPhase::Paused(PauseReason::Failed { .. }), Some(why)) => {
                 self.take_back(change, &why)
             }
@@ -504,7 +534,7 @@ impl<'a> Situation<'a> {
             }
             // The rollout makes way for the healing, and begins again afterwards.
             (RolloutPhase::Running, _)
-                if rollout.disrupted().next().is_none()
+                if rollout.unavailable().next().is_none()
                     && self
                         .silent_control_plane()
                         .is_some_and(|node| self.state.is_recorded_as_down(&node.id)) =>

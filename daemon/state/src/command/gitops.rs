@@ -8,6 +8,8 @@ use muster_types::{DurationMillis, LogIndex, NodeId, Timeline};
 use serde::{Deserialize, Serialize};
 
 use super::AuditActor;
+use crate::codec::is_default;
+use crate::rollout::DrainPolicy;
 
 /// Replaces the record of the last change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +52,8 @@ pub struct ObjectRollout {
     pub canary_time: Option<DurationMillis>,
     pub max_unavailable: u32,
     pub allow_outage: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub drain_policy: DrainPolicy,
 }
 
 /// The step of a change. The first five follow each other.

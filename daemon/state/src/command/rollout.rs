@@ -5,7 +5,7 @@ use muster_types::{LogIndex, NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use super::AuditActor;
-use crate::rollout::{Disruption, HoldPhase, RolloutOptions, SlotOperation};
+use crate::rollout::{Disruption, HoldPhase, NotedPod, RolloutOptions, SlotOperation};
 use crate::rotation::ReplacementKeys;
 
 /// Starts a rollout.
@@ -71,9 +71,13 @@ pub enum RolloutAction {
     Resume,
     /// Continues, and disrupts failed nodes again.
     Retry,
-    /// Leaves out a node that has not been disrupted yet, or has failed.
+    /// Leaves out a node that has not been disrupted yet, or has failed. For a returning one, ends the wait for its pods.
     Skip {
         node: NodeId,
+    },
+    /// Ends the wait for one pod, which is named `NAMESPACE/NAME`.
+    SkipPod {
+        pod: String,
     },
     /// Disrupts no further node. `force` also frees the slot of nodes that have not returned.
     Abort {
@@ -105,6 +109,24 @@ pub enum RolloutStep {
     Halt { reason: String },
     /// Every Secret of Kubernetes was written again, so none needs the old key of a rotation.
     Reencrypt,
+    /// A step of the wait for the pods of a node.
+    Pods(PodsStep),
+}
+
+/// The steps of the wait for the pods of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PodsStep {
+    /// These pods are ready on a node that is about to get the slot.
+    Note { node: NodeId, pods: Vec<NotedPod> },
+    /// The rollout waits no longer for the pods of a node.
+    End {
+        node: NodeId,
+        /// Time at which the node has freed the slot.
+        #[serde(rename = "returning_ms")]
+        returning_since: UnixMillis,
+    },
+    /// Pauses the rollout, if it still waits for the pods of this node.
+    Halt { node: NodeId, reason: String },
 }
 
 /// A change of the disruption slot that is no step of the leader in a rollout. A repetition is harmless.

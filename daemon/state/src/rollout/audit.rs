@@ -1,7 +1,9 @@
 //! Rollouts in the audit log.
 
+use muster_types::{LogIndex, NodeId};
+
 use super::Disruption;
-use crate::command::{RolloutAction, RolloutStep};
+use crate::command::{PodsStep, RolloutAction, RolloutStep, StepRollout};
 use crate::{AuditAction, AuditActor, ClusterState, Command, rotation};
 
 impl ClusterState {
@@ -10,7 +12,8 @@ impl ClusterState {
         &self,
         command: &Command,
     ) -> Option<(AuditActor, AuditAction, String)> {
-        let in_rollout = |node, id| format!("node {} in rollout {id}", self.name_or_id(node));
+        let in_rollout =
+            |node: &NodeId, id| format!("node {} in rollout {id}", self.name_or_id(node));
         Some(match command {
             Command::StartRollout(start) => {
                 let what = match &start.disruption {
@@ -45,6 +48,10 @@ impl ClusterState {
                     RolloutAction::Skip { node } => {
                         return Some((control.by, AuditAction::SkipNode, in_rollout(node, id)));
                     }
+                    RolloutAction::SkipPod { pod } => {
+                        let subject = format!("pod {pod} in rollout {id}");
+                        return Some((control.by, AuditAction::SkipNode, subject));
+                    }
                     RolloutAction::Abort { force: true } => {
                         return Some((
                             control.by,
@@ -57,24 +64,26 @@ impl ClusterState {
                 (control.by, action, format!("rollout {id}"))
             }
             Command::StepRollout(step) => {
-                let id = step.rollout;
-                let (action, subject) = match &step.step {
-                    RolloutStep::Grant { node, .. } => {
-                        (AuditAction::DisruptNode, in_rollout(node, id))
-                    }
-                    RolloutStep::FreeSlot { failure: None, .. } | RolloutStep::Reencrypt => {
-                        return None;
-                    }
-                    RolloutStep::FreeSlot { node, .. } => {
-                        (AuditAction::FailNode, in_rollout(node, id))
-                    }
-                    RolloutStep::Halt { reason } => {
-                        (AuditAction::PauseRollout, format!("rollout {id}: {reason}"))
-                    }
-                };
+                let (action, subject) = describe_step(step, in_rollout)?;
                 (AuditActor::Cluster, action, subject)
             }
             _ => return None,
         })
+    }
+}
+
+fn describe_step(
+    StepRollout { rollout: id, step }: &StepRollout,
+    in_rollout: impl Fn(&NodeId, LogIndex) -> String,
+) -> Option<(AuditAction, String)> {
+    match step {
+        RolloutStep::Grant { node, .. } => Some((AuditAction::DisruptNode, in_rollout(node, *id))),
+        RolloutStep::FreeSlot { failure: None, .. }
+        | RolloutStep::Reencrypt
+        | RolloutStep::Pods(PodsStep::Note { .. } | PodsStep::End { .. }) => None,
+        RolloutStep::FreeSlot { node, .. } => Some((AuditAction::FailNode, in_rollout(node, *id))),
+        RolloutStep::Halt { reason } | RolloutStep::Pods(PodsStep::Halt { reason, .. }) => {
+            Some((AuditAction::PauseRollout, format!("rollout {id}: {reason}")))
+        }
     }
 }

@@ -8,8 +8,8 @@ use muster_types::text::sanitize_within;
 use muster_types::{LogIndex, NodeId, UnixMillis};
 
 use super::{
-    Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, PauseReason, Rollout, RolloutNode,
-    RolloutOptions, RolloutPhase, Rollouts, SlotClaim,
+    AwaitedPods, Disruption, DrainPolicy, NOT_DRAINED, NodeProgress, PauseReason, Rollout,
+    RolloutNode, RolloutOptions, RolloutPhase, Rollouts, SlotClaim,
 };
 use crate::command::{ControlRollout, RolloutAction, RolloutStep, StartRollout, StepRollout};
 use crate::{
@@ -75,6 +75,7 @@ impl ClusterState {
             stage: start.stage.filter(|_| start.disruption.is_switch()),
             converges: self.is_convergence(start),
             left_out: self.left_out(start),
+            pods: AwaitedPods::default(),
         })
     }
 
@@ -284,6 +285,7 @@ impl ClusterState {
         })?;
         let mut changed = Rollout::clone(current);
         change(&mut changed)?;
+        changed.drop_unneeded_pods();
         if changed == **current {
             return Ok(CommandOutcome::Unchanged);
         }
@@ -293,6 +295,7 @@ impl ClusterState {
             changed.holds_next_phase() || changed.must_reencrypt() || changed.has_stages_left();
         if changed.is_over() && !continues {
             (self.rollouts.current, self.rollouts.unpermitted) = (None, None);
+            changed.pods = AwaitedPods::default();
             if changed.phase != RolloutPhase::Aborted {
                 changed.phase = RolloutPhase::Finished;
                 self.continue_rotation(at, &changed);
@@ -317,7 +320,7 @@ impl RolloutNode {
 }
 
 impl Rollout {
-    fn node(&mut self, node: &NodeId) -> Result<&mut RolloutNode, CommandRefusal> {
+    pub(super) fn node(&mut self, node: &NodeId) -> Result<&mut RolloutNode, CommandRefusal> {
         let found = self.nodes.iter_mut().find(|found| found.node == *node);
         found.ok_or_else(|| {
             let message = format!(
@@ -359,6 +362,17 @@ impl Rollout {
                 }
                 self.phase = RolloutPhase::Running;
             }
+            RolloutAction::SkipPod { pod } => {
+                if !self.skip_pods(|_, noted| noted.full_name() == *pod) {
+                    return Err(refuse(
+                        RefusalKind::Stale,
+                        "the rollout waits for no pod of that name; see `musterctl rollout status`",
+                    ));
+                }
+            }
+            RolloutAction::Skip { node } if self.returning().any(|(it, _)| it.node == *node) => {
+                self.skip_pods(|owner, _| owner == node);
+            }
             RolloutAction::Skip { .. } if matches!(self.disruption, Disruption::Rotate { .. }) => {
                 return Err(refuse(
                     RefusalKind::Invalid,
@@ -377,7 +391,7 @@ impl Rollout {
                     | NodeProgress::Abandoned => {
                         return Err(refuse(
                             RefusalKind::Stale,
-                            "only a node that waits or has failed can be skipped; see `musterctl rollout status`",
+                            "only a node that waits, is returning or has failed can be skipped; see `musterctl rollout status`",
                         ));
                     }
                 }
@@ -405,6 +419,7 @@ impl Rollout {
             RolloutStep::FreeSlot { node, granted_at, failure } => {
                 self.free_slot(at, (node, *granted_at), failure.as_deref())?;
             }
+            RolloutStep::Pods(step) => self.step_pods(at.now, step)?,
             RolloutStep::Reencrypt if self.must_reencrypt() => self.has_reencrypted = true,
             RolloutStep::Reencrypt => {
                 return Err(refuse(
@@ -447,28 +462,17 @@ impl Rollout {
                 Some(reason) => NodeProgress::Failed { reason: bounded(reason) },
             },
         );
-        let count = |progress: &NodeProgress| {
-            self.nodes.iter().filter(|node| node.progress == *progress).count()
-        };
-        let has_canaries = |canaries: u32| {
-            failure.is_none()
-                && u32::try_from(count(&NodeProgress::Done)).is_ok_and(|done| done == canaries)
-        };
-        let pause = if failure.is_some() {
-            Some(PauseReason::Failed { node: *node })
-        } else {
-            let reached = self.options.canaries.is_some_and(has_canaries);
-            (reached && count(&NodeProgress::Waiting) > 0).then_some(PauseReason::Canaries)
-        };
-        if let Some(pause) = pause.filter(|_| self.phase == RolloutPhase::Running) {
-            self.phase = RolloutPhase::Paused(pause);
+        if failure.is_none() && !self.pods.by_node.contains_key(node) {
+            self.pause_after_canaries();
+        } else if failure.is_some() && self.phase == RolloutPhase::Running {
+            self.phase = RolloutPhase::Paused(PauseReason::Failed { node: *node });
         }
         Ok(())
     }
 }
 
 /// Makes a text of another node one line of bounded length.
-fn bounded(text: &str) -> String {
+pub(super) fn bounded(text: &str) -> String {
     sanitize_within(text, limits::MAX_ROLLOUT_REASON)
 }
 

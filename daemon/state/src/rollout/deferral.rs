@@ -23,7 +23,7 @@ impl Rollout {
 
     fn is_idle(&self) -> bool {
         self.phase == RolloutPhase::Running
-            && self.disrupted().next().is_none()
+            && self.unavailable().next().is_none()
             && !self.must_reencrypt()
     }
 
@@ -90,7 +90,10 @@ impl ClusterState {
                 let aborted = Arc::unwrap_or_clone(deferred.remove(place));
                 self.rollouts.end(Rollout { phase: RolloutPhase::Aborted, ..aborted }, level);
             }
-            RolloutAction::Resume | RolloutAction::Retry | RolloutAction::Skip { .. } => {
+            RolloutAction::Resume
+            | RolloutAction::Retry
+            | RolloutAction::Skip { .. }
+            | RolloutAction::SkipPod { .. } => {
                 return None;
             }
         }

@@ -14,7 +14,9 @@ mod drain;
 mod gate;
 mod history;
 mod late_failure;
+mod noted_pods;
 mod phases;
+mod pods;
 mod rollback;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -48,6 +50,7 @@ pub use gate::{
     is_slot_kept_for_operator, kubelet_obstacles, maintenance_obstacle, obstacles,
     obstacles_of_holder,
 };
+pub use noted_pods::{AwaitedPods, NotedPod, NotedPods, Workload};
 pub use slot::{HOLD_TIMEOUT, SlotClaim, SlotHold};
 pub use slot_operation::{HoldPhase, SlotOperation};
 pub use step::{IS_OFF, RolloutDecision, next_step};
@@ -241,6 +244,11 @@ pub enum PauseReason {
     OldApiServer {
         node: NodeId,
     },
+    /// Pods of this node are not ready again after the deadline.
+    Pods {
+        node: NodeId,
+        reason: String,
+    },
     /// The leader's reason, such as a node that does not return.
     ByLeader {
         reason: String,
@@ -286,6 +294,8 @@ pub struct Rollout {
     /// In an operator's upgrade: the number of members that it has not selected.
     #[serde(default, skip_serializing_if = "is_default")]
     pub left_out: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pods: AwaitedPods,
 }
 
 impl Rollout {
@@ -312,15 +322,25 @@ impl Rollout {
     /// Returns true while the canaries are disrupted: no other node may follow before they are done.
     fn awaits_canaries(&self) -> bool {
         let Some(canaries) = self.options.canaries else { return false };
-        let count = |progress: fn(&RolloutNode) -> bool| {
-            let found = self.nodes.iter().filter(|node| progress(node)).count();
-            u32::try_from(found).unwrap_or(u32::MAX)
-        };
-        let done = count(|node| node.progress == NodeProgress::Done);
-        done < canaries && done + count(RolloutNode::is_disrupted) >= canaries
+        let (done, canaries) = (self.done_count(), canaries as usize);
+        done < canaries && done + self.unavailable().count() >= canaries
     }
 
-    /// Returns true if no node is disrupted, and none will be. A pause with failed nodes is left for the
+    /// Pauses the rollout if the node that is done now was the last canary. That replaces a pause for pods, whose end
+    /// is no verdict on the canaries.
+    fn pause_after_canaries(&mut self) {
+        if self.options.canaries.is_some_and(|canaries| self.done_count() == canaries as usize)
+            && self.nodes.iter().any(|node| node.progress == NodeProgress::Waiting)
+            && matches!(
+                self.phase,
+                RolloutPhase::Running | RolloutPhase::Paused(PauseReason::Pods { .. })
+            )
+        {
+            self.phase = RolloutPhase::Paused(PauseReason::Canaries);
+        }
+    }
+
+    /// Returns true if no node is disrupted or returning, and none will be. A pause with failed nodes is left for the
     /// operator.
     fn is_over(&self) -> bool {
         let needs_slot = |node: &RolloutNode| match node.progress {
@@ -329,7 +349,7 @@ impl Rollout {
             NodeProgress::Failed { .. } => matches!(self.phase, RolloutPhase::Paused(_)),
             NodeProgress::Done | NodeProgress::Skipped | NodeProgress::Abandoned => false,
         };
-        !self.nodes.iter().any(needs_slot)
+        !self.nodes.iter().any(needs_slot) && !self.has_returning()
     }
 }
 

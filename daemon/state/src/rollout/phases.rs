@@ -66,6 +66,7 @@ impl ClusterState {
             phase: RolloutPhase::Running,
             nodes: self.every_user_of(keys, &finished.nodes),
             has_reencrypted: false,
+            pods: super::AwaitedPods::default(),
             ..finished.clone()
         }));
     }
@@ -77,6 +78,7 @@ impl Rollout {
         self.nodes
             .iter()
             .all(|node| matches!(node.progress, NodeProgress::Done | NodeProgress::Skipped))
+            && !self.has_returning()
     }
 
     /// Returns true if all API servers encrypt with the new key, and Secrets may still need the old one.

@@ -168,17 +168,18 @@ fn next_grant(
     let leader = observed.evidence.leader;
     let is_control_plane = |id: &NodeId| state.member(id).is_some_and(Member::is_control_plane);
     let waiting = rollout.nodes.iter().filter(|node| node.progress == NodeProgress::Waiting);
-    let domain = rollout.disrupted().next().map(|node| node.domain);
+    let domain = rollout.unavailable().next().map(|node| node.domain);
     let may_follow = |node: &&RolloutNode| {
         is_control_plane(&node.node) || domain.is_none_or(|domain| domain == node.domain)
     };
     let waiting: Vec<_> = waiting.filter(may_follow).map(|node| node.node).collect();
     let (mut next, workers): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_control_plane);
-    let disrupted = rollout.disrupted().count();
+    let disrupted = rollout.unavailable().count();
     // The reasons why they are not ready again are known already.
     let is_full = if next.is_empty() {
         next = workers;
-        state.disrupted_control_plane().is_some()
+        rollout.unavailable().any(|node| is_control_plane(&node.node))
+            || state.disrupted_control_plane().is_some()
             || u32::try_from(disrupted).is_ok_and(|count| count >= rollout.options.max_unavailable)
     } else {
         disrupted > 0

@@ -101,6 +101,9 @@ impl ClusterState {
         before: &RolloutPhase,
     ) {
         let Some(stage) = rollout.stage.filter(|_| rollout.has_stages_left()) else { return };
+        if rollout.has_returning() {
+            return;
+        }
         let (first, last) = rollout.outer_stages();
         let nodes = rollout.nodes.iter_mut().filter(|node| self.is_control_plane(&node.node));
         let (done, left): (Vec<_>, Vec<_>) =

@@ -54,6 +54,7 @@ pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
         phase: phase.into(),
         reason,
         is_paused_after_canaries: rollout.phase == RolloutPhase::Paused(PauseReason::Canaries),
+        is_paused_for_pods: matches!(rollout.phase, RolloutPhase::Paused(PauseReason::Pods { .. })),
         stage: match rollout.stage {
             None => Stage::Unspecified,
             Some(UpgradeStage::ApiServers) => Stage::ApiServers,
@@ -61,12 +62,12 @@ pub fn rollout(state: &ClusterState, rollout: &Rollout) -> wire::Rollout {
             Some(UpgradeStage::Kubelets) => Stage::Kubelets,
         }
         .into(),
-        nodes: rollout.nodes.iter().map(|found| node(state, found)).collect(),
+        nodes: rollout.nodes.iter().map(|found| node(state, rollout, found)).collect(),
     }
 }
 
 /// Names a member, or a node that was removed since.
-fn name(state: &ClusterState, node: &NodeId) -> String {
+pub fn name(state: &ClusterState, node: &NodeId) -> String {
     state.tombstone(node).map_or_else(|| state.name_or_id(node), |gone| gone.name.to_string())
 }
 
@@ -99,7 +100,10 @@ pub fn describe(state: &ClusterState, rollout: &Rollout, pause: &PauseReason) ->
             format!("{} has failed, and is skipped now", name(state, node))
         }
         PauseReason::Failed { node } => format!("{} has failed", name(state, node)),
-        PauseReason::ByLeader { reason } => reason.clone(),
+        PauseReason::Pods { node, .. } if !rollout.pods.by_node.contains_key(node) => {
+            format!("the pods of {} were late, and are ready or skipped now", name(state, node))
+        }
+        PauseReason::ByLeader { reason } | PauseReason::Pods { reason, .. } => reason.clone(),
         PauseReason::OldApiServer { node }
             if matches!(rollout.disruption, Disruption::Rollback { .. }) =>
         {
@@ -167,13 +171,16 @@ fn disruption(state: &ClusterState, disruption: &Disruption) -> wire::Disruption
     wire::Disruption { kind: Some(kind) }
 }
 
-fn options(options: &RolloutOptions) -> wire::RolloutOptions {
+pub const fn drain_policy(policy: DrainPolicy) -> wire::rollout_options::DrainPolicy {
     use wire::rollout_options::DrainPolicy as Wire;
-    let drain_policy = match options.drain_policy {
+    match policy {
         DrainPolicy::Pause => Wire::Unspecified,
         DrainPolicy::Skip => Wire::Skip,
         DrainPolicy::Force => Wire::Force,
-    };
+    }
+}
+
+fn options(options: &RolloutOptions) -> wire::RolloutOptions {
     wire::RolloutOptions {
         settle_ms: whole_millis(options.settle.as_duration()),
         deadline_ms: whole_millis(options.deadline.as_duration()),
@@ -182,14 +189,15 @@ fn options(options: &RolloutOptions) -> wire::RolloutOptions {
         allow_outage: options.allow_outage,
         windows: options.windows.clone(),
         checks: options.checks.clone(),
-        drain_policy: drain_policy.into(),
+        drain_policy: drain_policy(options.drain_policy).into(),
     }
 }
 
-fn node(state: &ClusterState, node: &RolloutNode) -> Node {
+fn node(state: &ClusterState, rollout: &Rollout, node: &RolloutNode) -> Node {
     let (progress, failure) = match &node.progress {
         NodeProgress::Waiting => (Progress::Waiting, ""),
         NodeProgress::Disrupted { .. } => (Progress::Disrupted, ""),
+        NodeProgress::Done if rollout.is_returning(node) => (Progress::Returning, ""),
         NodeProgress::Done => (Progress::Done, ""),
         NodeProgress::Failed { reason } => (Progress::Failed, reason.as_str()),
         NodeProgress::Skipped => (Progress::Skipped, ""),

@@ -153,16 +153,18 @@ impl KubernetesApiClient {
         self.call("/metrics", None, NO_PATIENCE).await.map(Bytes::from)
     }
 
+    /// Reads the metrics of the probes that the present kubelet of a node has run, through the API server.
+    pub async fn probe_metrics(&mut self, node: &str) -> Result<String, ApiError> {
+        self.call(&format!("/api/v1/nodes/{node}/proxy/metrics/probes"), None, NO_PATIENCE).await
+    }
+
     /// Reads the part of an object that `T` has.
     pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, ApiError> {
         serde_json::from_str(&self.call(path, None, PATIENCE).await?).map_err(ApiError::no_answer)
     }
 
     /// Like [`Self::get`], with `None` for an object that does not exist.
-    pub(crate) async fn find<T: DeserializeOwned>(
-        &mut self,
-        path: &str,
-    ) -> Result<Option<T>, ApiError> {
+    pub async fn find<T: DeserializeOwned>(&mut self, path: &str) -> Result<Option<T>, ApiError> {
         match self.get(path).await {
             Err(error) if error.is_not_found() => Ok(None),
             found => found.map(Some),

@@ -56,6 +56,12 @@ spec:
                     deadline: {type: string, description: Time after which a node that is not ready has failed. The default is 5m.}
                     maxUnavailable: {type: integer, minimum: 1, maximum: 10000, description: Workers at a time. The default is 1.}
                     allowOutage: {type: boolean, description: Needed with one or two control-plane nodes.}
+                    drainPolicy:
+                      type: string
+                      enum: [pause, skip, force]
+                      description: >-
+                        For a node that is not drained after half of the deadline. With pause, the default, the change fails at the
+                        deadline. skip leaves the node out, and force goes on with its pods.
             status:
               type: object
               default: {observedGeneration: -1}

@@ -119,7 +119,7 @@ pub(super) fn brief_conditions(model: &Model, width: u16) -> Section {
 pub(super) fn progress(node: &Node) -> Span<'static> {
     let style = match node.progress() {
         Progress::Done => GOOD,
-        Progress::Disrupted => WARNING,
+        Progress::Disrupted | Progress::Returning => WARNING,
         Progress::Failed | Progress::Abandoned => BAD,
         Progress::Unspecified | Progress::Waiting | Progress::Skipped => PLAIN,
     };
@@ -197,7 +197,7 @@ pub(super) fn brief_rollout(model: &Model, width: u16) -> Option<Section> {
     let mut rows = sentences.into_iter().map(|line| wrap(&[line], width));
     let is_news = |node: &&Node| match node.progress() {
         Progress::Failed => !state.contains(&node.failure),
-        progress => progress == Progress::Disrupted,
+        progress => matches!(progress, Progress::Disrupted | Progress::Returning),
     };
     let nodes = rollout.nodes.iter().filter(is_news).take(BRIEF_NODES);
     let nodes = nodes.map(|node| node_progress(node, reply.now_ms, width));

@@ -1,10 +1,11 @@
 use muster_config::with_object_file;
 use muster_state::command::{
-    ApplyConfig, BeginEtcdRestore, ConfirmConfig, ControlRollout, EtcdRestoreStep,
+    ApplyConfig, BeginEtcdRestore, ConfirmConfig, ControlRollout, EtcdRestoreStep, PodsStep,
     RaiseFeatureLevel, RestoredEtcd, RolloutStep, StepRollout,
 };
 use muster_state::fixtures::{self as with, TestReplica, id};
 use muster_state::gitops::ObjectRelease;
+use muster_state::rollout::{NOT_DRAINED, NotedPod, Workload};
 use muster_state::{AuditActor, Command, MemberReport};
 use muster_types::FeatureLevel;
 
@@ -27,7 +28,11 @@ fn request(file: &str) -> ObjectRequest {
 
 impl Cluster {
     fn new() -> Self {
-        let (mut replica, level) = (TestReplica::with_etcd(3), FeatureLevel(6));
+        Self::at(FeatureLevel(6))
+    }
+
+    fn at(level: FeatureLevel) -> Self {
+        let mut replica = TestReplica::with_etcd(3);
         for number in 1..=3 {
             replica.done(Command::Report(MemberReport {
                 feature_level: Some(level),
@@ -264,6 +269,53 @@ fn a_node_that_does_not_return_gets_the_former_settings_outside_of_the_window() 
     cluster.restart(1);
     assert_eq!(cluster.run(Some(&wanted)), None);
     assert_eq!(cluster.outcome(), (ObjectPhase::Failed, None));
+}
+
+/// Returns a cluster whose rollout is paused for a pod of its canary.
+fn with_late_pod(wanted: &ObjectRequest) -> Cluster {
+    let mut cluster = Cluster::at(FeatureLevel(7));
+    cluster.outdate();
+    cluster.try_out(wanted);
+    let [namespace, kind, name] = ["shop", "Pod", "db"].map(str::to_owned);
+    let workload = Workload { namespace, kind, name: name.clone() };
+    let pods = vec![NotedPod { name, workload, ready_replicas: 0 }];
+    cluster.step(RolloutStep::Pods(PodsStep::Note { node: id(1), pods }));
+    cluster.restart(1);
+    cluster.step(RolloutStep::Pods(PodsStep::Halt { node: id(1), reason: "late".to_owned() }));
+    cluster
+}
+
+#[test]
+fn a_pod_that_does_not_return_takes_settings_back_and_only_delays_a_release() {
+    let wanted = request("a");
+    let mut cluster = with_late_pod(&wanted);
+    cluster.run(Some(&wanted));
+    assert_eq!(cluster.outcome(), (ObjectPhase::Revert, None));
+    assert!(cluster.replica.state.is_repair(cluster.replica.state.rollout().unwrap()));
+
+    let mut cluster = with_late_pod(&wanted);
+    let state = cluster.replica.restored();
+    let change = state.object_change().unwrap().clone();
+    cluster.replica.done(ObjectChange { phase: ObjectPhase::Upgrade, ..change }.record(&state, BY));
+    assert!(matches!(cluster.run(Some(&wanted)), Some(Step::Wait(why)) if why.contains("late")));
+    let returning_since = cluster.replica.state.rollout().unwrap().nodes[0].since;
+    cluster.step(RolloutStep::Pods(PodsStep::End { node: id(1), returning_since }));
+    cluster.replica.advance(300_000);
+    cluster.run(Some(&wanted));
+    assert_eq!(cluster.replica.state.rollout().unwrap().phase, RolloutPhase::Running);
+}
+
+#[test]
+fn a_node_that_the_drain_policy_skips_neither_fails_the_change_nor_is_drained_again() {
+    let (mut cluster, mut wanted) = (Cluster::at(FeatureLevel(7)), request("a"));
+    wanted.rollout.drain_policy = DrainPolicy::Skip;
+    cluster.config(0).outdated_units = vec!["kubelet".to_owned()];
+    cluster.try_out(&wanted);
+    cluster.step(RolloutStep::Grant { node: id(1), instance: 1 });
+    let (granted_at, failure) = (cluster.replica.state.now(), Some(NOT_DRAINED.to_owned()));
+    cluster.step(RolloutStep::FreeSlot { node: id(1), granted_at, failure });
+    assert_eq!(cluster.run(Some(&wanted)), None);
+    assert_eq!(cluster.outcome(), (ObjectPhase::Done, wanted.file));
 }
 
 #[test]
