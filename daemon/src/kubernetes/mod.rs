@@ -11,6 +11,7 @@ pub(crate) mod failover;
 pub(crate) mod floating;
 mod follower_report;
 mod former_nodes;
+mod former_server;
 mod images;
 mod kubelet_restart;
 pub mod manifest_files;
@@ -39,6 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use muster_boot::keeper;
 use muster_config::KubernetesConfig;
 use muster_gossip::LivenessView;
 use muster_kubernetes::api::nodes::KubernetesNode;
@@ -83,6 +85,7 @@ use crate::disruption::kubernetes::select_programs;
 use crate::disruption::participant::Participant;
 use crate::machine::state_dir::StateDir;
 use crate::pki::kubernetes_keys::NodeKeys;
+use crate::process::left_units;
 use crate::process::tasks::CriticalTasks;
 use crate::raft::RaftGroup;
 use crate::status::LocalNode;
@@ -103,6 +106,8 @@ pub struct KubernetesController {
     pub cluster: ClusterId,
     /// The cluster was founded to replace a lost one, so this machine may take over a Node.
     pub is_rebuilt: bool,
+    /// This worker was a control-plane node, so kubeconfigs may name it.
+    pub is_demoted: bool,
     pub file: KubernetesConfig,
     /// Directory of images and logs.
     pub state_dir: PathBuf,
@@ -171,8 +176,14 @@ impl KubernetesController {
         self.status.set_kubernetes_specs(shared.specs.clone());
         self.status.set_kubernetes_waiting(BuiltinKubernetesService::Start, None);
         match stop.run_until_cancelled(controllers.next_exit()).await.flatten() {
-            Some((name, panicked)) if !stop.is_cancelled() => error!(name, panicked, "task exited"),
+            Some((name, panicked)) if !stop.is_cancelled() => {
+                error!(name, panicked, "task exited");
+                keeper::leave_units();
+            }
             _ => supervisors.drain().await,
+        }
+        if keeper::get().is_some() {
+            shared.balancer.pause().await;
         }
         drop(controllers);
         if runtime.is_own
@@ -186,6 +197,9 @@ impl KubernetesController {
 
     async fn clean_up_if_removed(&self, host: &KubernetesHost, spec: &NodeSpec) {
         if self.status.reader().get(|node| node.stage == NodeLifecycleStage::Removed) {
+            if let Err(error) = spawn_blocking(left_units::stop_unclaimed).await {
+                warn!(error = chain(&error), "a kubelet may start the pods again");
+            }
             let saved = SavedSpec::in_directory(&self.node.paths.state_dir);
             if let Ok(Err(error)) = spawn_blocking(move || saved.delete()).await {
                 warn!(error = chain(&error), "cannot delete kubelet's saved certificates");
@@ -366,6 +380,11 @@ impl KubernetesController {
         if muster_os::paths::is_muster_os() {
             tasks.spawn("pod-tokens", token_refresh::run(self.node.orders.clone()));
         }
+        if self.is_demoted {
+            let balancer = shared.balancer.clone();
+            let port = former_server::run(balancer, host.clone(), specs.clone(), status.clone());
+            tasks.spawn("former-api-server", port);
+        }
         if let Some(group) = status.reader().group() {
             self.start_leader_controllers(&group, shared, tasks);
             let client = KubernetesApiClient::local(specs, KeyFile::AdminClient);
@@ -467,7 +486,7 @@ impl KubernetesController {
                 };
                 // A stop waits for its handover.
                 supervisors.spawn("floating-addresses", floating.run(stop.clone()));
-            } else if disk_gate::holds(name.as_str()) {
+            } else if disk_gate::holds(name.as_str()) && supervisor.inherited().is_none() {
                 let node = (self.node.name.clone(), self.node.role);
                 let gate = disk_gate::run(name.as_str(), node, self.config.clone(), sender);
                 controllers.spawn("disk-gate", gate);
@@ -490,7 +509,7 @@ impl KubernetesController {
                 writer: self.status.register_unit(name),
                 status: self.status.clone(),
             };
-            match unit.lease_handover(self.me) {
+            match unit.lease_handover(self.me, &supervisor) {
                 Some(lease) => {
                     supervisors.spawn(name.as_str(), lease.supervise(supervisor, stop.clone()));
                 }
@@ -553,9 +572,11 @@ async fn follow_spec(
             current.as_ref().err().map(|why| format!("new certificates for Kubernetes: {why}"));
         status.set_kubernetes_waiting(BuiltinKubernetesService::Certificates, problem.as_deref());
         if let Ok(spec) = current {
+            let has_other_authorities =
+                specs.borrow().keys.get(KeyFile::Authority) != spec.keys.get(KeyFile::Authority);
             specs.send_if_modified(|known| std::mem::replace(known, Arc::new(spec)) != *known);
             // Only a start reads the authorities, which may have changed while this node was off.
-            if std::mem::take(&mut uses_saved) {
+            if std::mem::take(&mut uses_saved) && has_other_authorities {
                 for unit in [KUBELET, PROXY] {
                     orders.restart(UnitName::new(unit));
                 }

@@ -422,6 +422,7 @@ impl MemberRuntime {
             me: self.me(),
             cluster,
             is_rebuilt: self.prepared.config.cluster.rebuild_of.is_some(),
+            is_demoted: self.prepared.membership.as_ref().is_some_and(NodeMembership::is_demoted),
             file,
             state_dir: StateDir::kubernetes_in(self.prepared.state.path()),
             etcd_version: self.prepared.etcd.as_ref().map(|etcd| etcd.version),
@@ -556,6 +557,10 @@ impl MemberTasks {
                 None if panicked => FatalError::TaskPanicked(name),
                 None => FatalError::TaskExited(name),
             };
+            // A defect of `musterd` is no reason to stop its units.
+            if !matches!(fatal, FatalError::Store(_)) {
+                muster_boot::keeper::leave_units();
+            }
             self.fatal_sender.send(fatal).await.ok();
             self.stop.cancel();
         }

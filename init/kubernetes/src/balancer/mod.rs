@@ -2,6 +2,7 @@
 //! through.
 
 mod buffer;
+mod former_server;
 mod name_check;
 mod planned_stop;
 mod servers;
@@ -19,10 +20,12 @@ use std::time::Duration;
 use muster_types::kubernetes::{API_SERVER, API_SERVER_PORT};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::info;
 
 use self::buffer::RelayBuffer;
@@ -31,6 +34,7 @@ pub(crate) use self::planned_stop::{SHUTDOWN_DELAY, SHUTDOWN_DELAY_FLAG};
 use self::servers::{ProbeSchedule, ServerHealth, Servers};
 use crate::api::{ApiError, KubernetesApiClient};
 use crate::host::failed;
+use crate::kept_sockets;
 use crate::spec::{KeyFile, LOCAL_ENDPOINT, ServerKind, SpecReceiver, cluster_api_name};
 
 /// Interval of the probes of each server in a small cluster, and the time for which a probe admits new connections
@@ -58,8 +62,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Most connections. Each has two descriptors and 16 KiB of buffers while it is idle.
 const MAX_CONNECTIONS: usize = 8192;
 
-/// Connections that the kernel queues.
-const BACKLOG: u32 = 4096;
+/// Age up to which a connection may be a single request. A planned restart of `musterd` waits for those.
+const SHORT_CONNECTION: Duration = Duration::from_secs(2);
 
 /// The balancer of this node. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -71,6 +75,9 @@ pub struct ApiServerBalancer {
     schedule: watch::Sender<ProbeSchedule>,
     stops: watch::Sender<PlannedStops>,
     connections: Arc<ConnectionCounters>,
+    /// The connections that are younger than [`SHORT_CONNECTION`].
+    short: TaskTracker,
+    paused: CancellationToken,
 }
 
 #[derive(Debug, Default)]
@@ -101,6 +108,8 @@ impl ApiServerBalancer {
             schedule: watch::Sender::default(),
             stops: watch::Sender::default(),
             connections: Arc::default(),
+            short: TaskTracker::new(),
+            paused: CancellationToken::new(),
         }
     }
 
@@ -289,10 +298,7 @@ impl ApiServerBalancer {
 
     /// Opens the port of the endpoint.
     pub fn listen() -> io::Result<TcpListener> {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(LOCAL_ENDPOINT).map_err(failed(format!("listen on {LOCAL_ENDPOINT}")))?;
-        socket.listen(BACKLOG)
+        kept_sockets::tcp(LOCAL_ENDPOINT).map_err(failed(format!("listen on {LOCAL_ENDPOINT}")))
     }
 
     /// Serves connections until the future is dropped.
@@ -302,11 +308,32 @@ impl ApiServerBalancer {
             self.connections.open.store(connections.len(), Relaxed);
             tokio::select! {
                 Some(_) = connections.join_next() => {}
-                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((client, _)) => drop(connections.spawn(self.clone().relay(client))),
+                () = self.paused.cancelled(), if !self.short.is_closed() => {
+                    self.short.close();
+                }
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS && !self.short.is_closed() => match accepted {
+                    Ok((client, _)) => drop(connections.spawn(self.track(self.clone().relay(client)))),
                     Err(_) => sleep(RETRY_DELAY).await,
                 }
             }
+        }
+    }
+
+    /// Leaves new connections to the next `musterd`. Returns once the short ones have ended.
+    pub async fn pause(&self) {
+        self.paused.cancel();
+        timeout(SHORT_CONNECTION, self.short.wait()).await.ok(); // a client may be slow
+    }
+
+    fn track<F: Future>(&self, relay: F) -> impl Future<Output = F::Output> + use<F> {
+        let short = self.short.token();
+        let mut relay = Box::pin(relay);
+        async move {
+            if let Ok(ended) = timeout(SHORT_CONNECTION, &mut relay).await {
+                return ended;
+            }
+            drop(short);
+            relay.await
         }
     }
 
