@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser};
+use muster_boot::keeper::wire::{PROBE, TAKES_OVER};
 use muster_types::error::chain;
 use musterd::install;
 use musterd::membership::{former_cluster, new_identity};
@@ -16,6 +17,7 @@ use musterd::process::allocator;
 use musterd::process::core_dump;
 use musterd::process::fatal::FatalError;
 use musterd::process::heartbeat;
+use musterd::process::left_units;
 use musterd::process::log_output::LogOutput;
 use musterd::process::open_files;
 use musterd::process::restart::CurrentExecutable;
@@ -33,6 +35,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 const WRITER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
+    if std::env::args_os().any(|argument| argument == PROBE) {
+        return ExitCode::from(TAKES_OVER);
+    }
     allocator::configure();
     // Files of this process and its children are for this user only.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
@@ -93,7 +98,12 @@ fn run(outputs: &Outputs) -> Exit {
     if let Some(command) = &args.command {
         return Exit::Code(run_command(command, &args, outputs));
     }
-    let stop = start(&args, &outputs.kept).or_else(|fatal| match fatal {
+    let stop = start(&args, &outputs.kept);
+    // After any other end `muster-init` decides: an earlier release may still take over the units.
+    if matches!(stop, Ok(_) | Err(FatalError::Removed(_) | FatalError::NewIdentity(_))) {
+        left_units::stop_all();
+    }
+    let stop = stop.or_else(|fatal| match fatal {
         FatalError::Removed(state_dir) if !args.check && former_cluster::is_leaving(&state_dir) => {
             heartbeat::until_exit();
             prepare::leave_former_cluster(&args, &state_dir).map(|()| ShutdownReason::Restart)
@@ -201,6 +211,9 @@ fn log_panics() {
 }
 
 fn start(args: &Args, kept: &LogOutput) -> Result<ShutdownReason, FatalError> {
+    if !args.check {
+        left_units::receive()?;
+    }
     let checked = prepare::check(args.clone());
     if args.check {
         let checked = checked.map_err(StartupBlocker::into_fatal)?;

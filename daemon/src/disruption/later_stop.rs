@@ -23,6 +23,7 @@ fn starts(kind: &OrderKind, unit: UnitName) -> bool {
     match kind {
         OrderKind::RestartUnit(name) => name == unit.as_str(),
         OrderKind::RestartNode
+        | OrderKind::RestartMusterd
         | OrderKind::Upgrade(_)
         | OrderKind::Rollback(..)
         | OrderKind::Rotate { .. } => true,

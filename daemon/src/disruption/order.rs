@@ -12,6 +12,7 @@ use muster_types::text::sanitize_within;
 
 use super::job::Attempt;
 use super::left_releases::LeftReleases;
+use crate::status::MUSTERD;
 
 /// One repetition of an order.
 #[derive(Debug, Clone)]
@@ -31,6 +32,8 @@ pub struct Order {
 #[derive(Debug, Clone)]
 pub enum OrderKind {
     RestartNode,
+    /// Its units keep running.
+    RestartMusterd,
     RestartUnit(String),
     /// The machine's own updater restarts it.
     AwaitUpdater,
@@ -57,6 +60,7 @@ pub struct Switch {
     pub release: Digest,
     pub verdict: TrialVerdict,
     pub starts_twice: bool,
+    pub is_proven: bool,
     /// A release on trial must not restart: another control-plane node is not known to be ready.
     pub defers_restart: bool,
     pub deadline: Duration,
@@ -86,6 +90,7 @@ impl From<&DisruptRequest> for Order {
                 switch(request, &request.release).map_or(OrderKind::Malformed, OrderKind::Upgrade)
             }
             None if request.unit.is_empty() => OrderKind::RestartNode,
+            None if request.unit == MUSTERD => OrderKind::RestartMusterd,
             // Also an action that this version does not know: it comes with a unit that no node has.
             None => OrderKind::RestartUnit(request.unit.clone()),
             Some(Action::Rollback(release)) => {
@@ -127,6 +132,7 @@ fn switch(request: &DisruptRequest, release: &[u8]) -> Option<Switch> {
             reason => TrialVerdict::Rejected(sanitize_within(reason, MAX_ROLLOUT_REASON)),
         },
         starts_twice: request.starts_twice,
+        is_proven: request.is_proven,
         defers_restart: request.defers_restart,
         deadline: Duration::from_millis(request.trial_ms),
         stage: match request.stage() {

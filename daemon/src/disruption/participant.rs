@@ -7,13 +7,13 @@ use muster_boot::BootPhase;
 use muster_messages::node::disrupt_reply::Result as Outcome;
 use muster_messages::node::{CheckHealthReply, CheckHealthRequest, DisruptReply, DisruptRequest};
 use muster_messages::operator::BootStatus;
-use tokio::sync::watch;
 
 use super::call_flag::CallFlag;
 use super::job::Attempt;
 use super::order::{Order, OrderKind};
 use super::{DisruptionExecutor, DisruptionProgress, later_stop};
 use crate::process::clock;
+use crate::process::restart::RestartOrder;
 use crate::releases::NodeReleases;
 use crate::status::LocalNode;
 
@@ -54,7 +54,7 @@ impl<T: Clone> LastAnswer<T> {
 
 impl Participant {
     /// Returns the participant, and the order to restart `musterd`.
-    pub fn new(node: Arc<LocalNode>) -> (Self, watch::Receiver<bool>) {
+    pub fn new(node: Arc<LocalNode>) -> (Self, RestartOrder) {
         let releases = NodeReleases::of_node(&node.paths);
         let (executor, restart) =
             DisruptionExecutor::new(node.name.clone(), Arc::clone(&node.paths), releases.clone());
@@ -145,12 +145,20 @@ impl Participant {
             next_release,
             failed_release,
             failure,
+            keeps_units: muster_boot::keeper::get().is_some(),
+            rollback_restarts_units: (slots.previous).is_some_and(|(_, release)| {
+                !super::upgrade::takes_over_units(release.feature_level)
+            }),
         })
     }
 
     /// Makes a disruption, unless that was done before.
     pub async fn disrupt(&self, request: &DisruptRequest) -> DisruptReply {
         let order = Order::from(request);
+        // A reboot would switch the machine on again. The order is repeated after the next boot.
+        if self.node.status.cluster_shutdown().has_begun() {
+            return self.with_health(&order, DisruptReply::default()).await;
+        }
         let is_ready = self.node.waiting_for().is_none();
         let reply =
             self.executor.disrupt(&order, &self.node.status, &self.node.orders, is_ready).await;

@@ -220,6 +220,7 @@ mod tests {
             left: Digest::of(b"").into(),
             verdict: Open,
             starts_twice: false,
+            is_proven: false,
             deadline,
             stage,
         }

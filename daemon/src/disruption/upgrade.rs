@@ -18,9 +18,9 @@ use muster_messages::node::disrupt_request::Drain;
 use muster_os::paths::is_muster_os;
 use muster_release::{Digest, ReleaseManifest};
 use muster_state::feature_level::SUPPORTED;
+use muster_types::FeatureLevel;
 use muster_types::error::chain;
 use muster_types::kubernetes::{PROGRAMS, UpgradeStage};
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -32,6 +32,7 @@ use super::order::TrialVerdict;
 use super::retry;
 use crate::machine::node_paths::NodePaths;
 use crate::process::clock;
+use crate::process::restart::{RestartOrder, RestartScope};
 use crate::process::version::VERSION;
 use crate::releases::NodeReleases;
 
@@ -72,6 +73,8 @@ pub struct UpgradeOrder {
     /// The release gets one more attempt, and spends it on a restart as soon as it is ready. Files that it has
     /// damaged show only at a start.
     pub starts_twice: bool,
+    /// The release has started units from cold on some node. Otherwise it does so here.
+    pub is_proven: bool,
     /// Running time after which the node returns to the last good release by itself.
     pub deadline: Duration,
     /// The last stage whose units run the programs of the release. A rollback leaves the release only with
@@ -85,7 +88,7 @@ pub struct NodeUpgrader {
     paths: Arc<NodePaths>,
     releases: NodeReleases,
     /// Ordered once a switch is prepared.
-    restart: watch::Sender<bool>,
+    restart: RestartOrder,
     steps: Arc<InstallSteps>,
 }
 
@@ -169,12 +172,18 @@ fn next(order: &UpgradeOrder, status: &BootStatus, trial: TrialState) -> Action 
     }
 }
 
+/// Decides whether the units end with the restart for an action. `has_inherited`: this `musterd` has not started them.
+fn restart_scope(action: &Action, order: &UpgradeOrder, has_inherited: bool) -> RestartScope {
+    let keeps_units = match action {
+        Action::Install | Action::Restart => order.is_proven,
+        Action::StartAgain => order.is_proven || !has_inherited,
+        Action::Reject(_) | Action::Confirm | Action::Report(_) => false,
+    };
+    if keeps_units { RestartScope::Musterd } else { RestartScope::WithUnits }
+}
+
 impl NodeUpgrader {
-    pub fn new(
-        paths: Arc<NodePaths>,
-        releases: NodeReleases,
-        restart: watch::Sender<bool>,
-    ) -> Self {
+    pub fn new(paths: Arc<NodePaths>, releases: NodeReleases, restart: RestartOrder) -> Self {
         Self { paths, releases, restart, steps: Arc::default() }
     }
 
@@ -207,7 +216,7 @@ impl NodeUpgrader {
     ) -> Result<Action> {
         // An order is repeated while an earlier repetition still waits for the disk, and would find half of its work.
         let turn = self.steps.decision.try_lock();
-        if matches!(turn, Err(TryLockError::WouldBlock)) || *self.restart.borrow() {
+        if matches!(turn, Err(TryLockError::WouldBlock)) || self.restart.get().is_some() {
             return Ok(Action::Report(DisruptionProgress::Working));
         }
         let status = slots.status()?;
@@ -242,9 +251,16 @@ impl NodeUpgrader {
         }
         // Not left to the caller, whose call may have ended during the write.
         if matches!(action, Action::Restart | Action::StartAgain | Action::Reject(_)) {
-            self.restart.send_replace(true);
+            self.order_restart(&action, order);
         }
         Ok(action)
+    }
+
+    fn order_restart(&self, action: &Action, order: &UpgradeOrder) {
+        let scope = restart_scope(action, order, muster_boot::keeper::has_inherited_units());
+        // Muster OS stops its pods for every switch, because it may have to boot.
+        let is_going_down = is_muster_os() && *action != Action::StartAgain;
+        self.restart.give(if is_going_down { RestartScope::WithUnits } else { scope });
     }
 
     /// Returns the state of the slots; `None` if there are none, or they cannot be read.
@@ -291,10 +307,14 @@ impl NodeUpgrader {
         }
         let this = self.clone();
         self.steps.switch.poll(order.attempt, async move {
-            match this.switch(order).await {
-                Ok(version) => {
+            match this.switch(order.clone()).await {
+                Ok((version, level)) => {
                     info!(version, "the release is installed; musterd restarts with it");
-                    this.restart.send_replace(true);
+                    // `muster-init` would stop them too, without handing over leases.
+                    if !takes_over_units(level) {
+                        this.restart.give(RestartScope::WithUnits);
+                    }
+                    this.order_restart(&Action::Install, &order);
                     DisruptionProgress::Working
                 }
                 Err(why) => {
@@ -339,8 +359,8 @@ impl NodeUpgrader {
         spawn_blocking(read).await.ok().flatten().unwrap_or_default()
     }
 
-    /// Asks `muster-init` to start the release, or the one before it. Returns its version.
-    async fn switch(&self, order: UpgradeOrder) -> Result<String> {
+    /// Asks `muster-init` to start the release, or the one before it. Returns its version and its feature level.
+    async fn switch(&self, order: UpgradeOrder) -> Result<(String, FeatureLevel)> {
         let (slots, paths) = (self.slots()?, Arc::clone(&self.paths));
         let switched = spawn_blocking(move || {
             let status = slots.status()?;
@@ -358,10 +378,11 @@ impl NodeUpgrader {
             // Only `musterd` has fallen back, and the copy has found the release's own intact.
             if release.is_none() && !order.is_rollback && is_own {
                 slots.reinstate()?;
-                return Ok(status.version.to_string());
+                return Ok((status.version.to_string(), SUPPORTED));
             }
             let release = release.context("the release is no longer in its slot")?;
-            request_switch(&slots, &release, &order)
+            request_switch(&slots, &release, &order)?;
+            Ok((release.version.to_string(), release.feature_level))
         });
         switched.await?
     }
@@ -442,13 +463,18 @@ fn request_switch(
     slots: &BootSlots,
     release: &InstalledRelease,
     order: &UpgradeOrder,
-) -> Result<String> {
+) -> Result<()> {
     // An operator has ordered this attempt.
     slots.clear_denied()?;
     let attempts = TrialLimits::default().attempts + u32::from(order.starts_twice);
     let switch = if order.is_rollback { BootSlots::switch_back } else { BootSlots::switch };
     switch(slots, &release.digest, TrialLimits { attempts, deadline: order.deadline })?;
-    Ok(release.version.to_string())
+    Ok(())
+}
+
+/// Returns true if the `musterd` of a release that supports this level can take over units.
+pub(super) fn takes_over_units(level: FeatureLevel) -> bool {
+    level >= FeatureLevel(7)
 }
 
 /// Returns the etcd of the running release, and those of both slots.

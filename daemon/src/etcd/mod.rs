@@ -3,6 +3,7 @@
 pub(crate) mod alarms;
 pub(crate) mod comparison;
 pub(crate) mod database_file;
+pub(crate) mod leadership;
 mod learner;
 pub(crate) mod live_restore;
 pub(crate) mod member_status;

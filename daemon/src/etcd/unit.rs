@@ -13,13 +13,14 @@ use muster_types::etcd::{EtcdDataState, EtcdGeneration, EtcdPeer, InitialCluster
 use muster_types::limits::MAX_ADDRESSES;
 use muster_types::{ETCD_CLIENT_PORT, ETCD_PEER_PORT, NodeName, VersionText};
 use muster_units::units::etcd::client::snapshot::SnapshotDigest;
-use muster_units::units::etcd::dir::EtcdDir;
+use muster_units::units::etcd::dir::{EtcdDir, GenerationState};
 use muster_units::units::etcd::restore::install_staged;
 use muster_units::units::etcd::{
     CertificateWithKey, EtcdCredentials, EtcdSpec, EtcdStatus, EtcdTuning, EtcdUnit,
     InitialCluster, InstalledEtcdProgram, NAME, TrustedAuthorities,
 };
 use muster_units::units::{ProgramVersion, UnitStatus};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -43,6 +44,10 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Wait for a leader before etcd starts. etcd may have a majority while the group has none.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for which the etcd of an earlier `musterd` keeps running while this node's history is not settled. The relay
+/// connects it to no node of another history.
+const HOLD_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Lifetime of the certificate for the unit's health checks.
 const PROBE_LIFETIME: Duration = Duration::from_hours(7 * 24);
@@ -111,7 +116,9 @@ impl EtcdUnitController {
         let mut states = self.group.watch_state();
         let (mut unit, mut standing) = (self.handle.status(), self.group.standing());
         let (mut leaves, mut last_spec) = (None, None);
-        let mut restarts = self.orders.get().restarts;
+        // The first start is as good as a restart, and taking over a process is not.
+        let is_inherited = muster_boot::keeper::runs_inherited(NAME.as_str());
+        let mut restarts = if is_inherited { 0 } else { self.orders.get().restarts };
         let (steps, mut was_stopped) = (ClockStepDetector::watch(), false);
         loop {
             let order = self.orders.get();
@@ -164,9 +171,20 @@ impl EtcdUnitController {
     /// Lets the node find out first whether the others' disks were restored. etcd compares only terms and
     /// indices, and would mix their history with its own.
     async fn wait_for_group(&self) {
-        let condition = "a leader to confirm its Raft log, before etcd starts".to_owned();
-        self.publish(self.handle.status().borrow().clone(), Some(condition), None);
-        self.group.standing().wait_for(|now| !now.holds_etcd).await.ok(); // the group has the sender
+        let publish = || {
+            let condition = "a leader to confirm its Raft log, before etcd starts".to_owned();
+            self.publish(self.handle.status().borrow().clone(), Some(condition), None);
+        };
+        publish();
+        let mut standing = self.group.standing();
+        let mut released = async || standing.wait_for(|now| !now.holds_etcd).await.is_ok();
+        if timeout(HOLD_TIMEOUT, released()).await.is_err() {
+            if let Err(error) = self.handle.stop().await {
+                warn!(error = chain(&error), "cannot stop etcd");
+            }
+            publish();
+            released().await;
+        }
         if !self.group.confirm_log(CONFIRMATION_TIMEOUT).await {
             info!("no leader has confirmed the Raft log; etcd no longer waits for that");
         }
@@ -259,6 +277,14 @@ impl EtcdUnitController {
         let id = state.etcd().node(&self.group.me()).and_then(|node_plan| node_plan.restore);
         let (Some(id), Some((restore, _))) = (id, state.etcd_restore()) else { return Ok(()) };
         if self.handle.status().borrow().generation == Some(spec.generation) {
+            return Ok(());
+        }
+        // The restore stays in the plan, and the etcd of an earlier `musterd` may run with these data.
+        let (dir, generation) = (self.etcd_dir.clone(), spec.generation);
+        let data = tokio::task::spawn_blocking(move || dir.generation_state(generation)).await;
+        if muster_boot::keeper::runs_inherited(NAME.as_str())
+            && matches!(data, Ok(Ok(GenerationState::Intact(_))))
+        {
             return Ok(());
         }
         self.handle.stop().await.map_err(|error| chain(&error))?;

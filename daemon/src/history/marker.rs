@@ -72,6 +72,7 @@ impl WentBack {
             read => serde_json::from_slice(&read?).context("the file went-back is damaged")?,
         };
         if marker.gives_up && !marker.has_moved {
+            crate::process::left_units::stop_unclaimed();
             if !marker.keeps_etcd {
                 let etcd = set_aside::etcd(&state.etcd(), &marker.time)?;
                 warn!(etcd = %etcd.display(), "this node's data of etcd are set aside");

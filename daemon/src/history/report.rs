@@ -119,7 +119,9 @@ impl OwnHistory {
         let whole = whole.map_err(|error| Status::unavailable(error.to_string()))?;
         let standing = group.standing().borrow().clone();
         let unit = own.status.get(|node| node.units.get(&NAME).map(|unit| unit.status.clone()));
-        let etcd_runs = unit.as_ref().is_some_and(|unit| unit.pid.is_some());
+        // The status has the etcd of an earlier `musterd` only some time after this one's start.
+        let etcd_runs = unit.as_ref().is_some_and(|unit| unit.pid.is_some())
+            || muster_boot::keeper::runs_inherited(NAME.as_str());
         let generation = whole.etcd().node(&group.me()).map(|plan| plan.generation);
         let etcd = read_etcd(own, generation, etcd_runs).await;
         let etcd =

@@ -7,20 +7,26 @@
 
 use std::time::{Duration, SystemTime};
 
+use muster_boot::keeper;
 use muster_kubernetes::units::SupervisedUnit;
 use muster_state::ClusterState;
 use muster_state::etcd::EtcdMemberPhase;
 use muster_state::rollout::SlotClaim;
 use muster_types::UnixMillis;
+use muster_types::error::chain;
 use muster_types::kubernetes::API_SERVER;
 use muster_units::units::etcd;
+use serde_json::{Value, json};
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::own_restart;
 use crate::process::clock;
 use crate::process::clock_steps::ClockStepDetector;
 use crate::status::{StatusReader, StatusWriter};
+
+/// Has the history of etcd with which the API server has started, for the next `musterd`.
+const HISTORY_FILE: &str = "/run/muster/api-server-history.json";
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -96,7 +102,7 @@ fn is_turn(rank: usize, count: usize, now: UnixMillis) -> bool {
 /// Restarts the server once this node's etcd serves another history. Its caches have the former one.
 async fn follow_etcd(server: &SupervisedUnit, status: &StatusReader) {
     let Some(group) = status.group() else { return std::future::pending().await };
-    let history = |state: &ClusterState| (state.timeline(), state.restored_revision());
+    let history = |state: &ClusterState| json!([state.timeline(), state.restored_revision()]);
     let is_ready = || {
         let phase = group.state().etcd().node(&group.me()).map(|plan| plan.phase);
         matches!(phase, Some(EtcdMemberPhase::Voter { .. }))
@@ -104,7 +110,9 @@ async fn follow_etcd(server: &SupervisedUnit, status: &StatusReader) {
                 node.units.get(&etcd::NAME).is_some_and(|unit| unit.status.health.is_healthy())
             })
     };
-    let (mut changes, mut known) = (group.watch_state(), history(&group.state()));
+    let mut changes = group.watch_state();
+    let mut known = inherited_history().await.unwrap_or_else(|| history(&group.state()));
+    record_history(&known).await;
     while changes.wait_for(|state| history(state) != known).await.is_ok() {
         sleep(ETCD_INTERVAL).await;
         if is_ready() {
@@ -113,9 +121,31 @@ async fn follow_etcd(server: &SupervisedUnit, status: &StatusReader) {
             if server.supervisor.restart().await.is_err() {
                 return;
             }
+            record_history(&known).await;
         }
     }
     std::future::pending::<()>().await;
+}
+
+/// Returns the history that the server of an earlier `musterd` has in its caches. Null if that is unknown.
+async fn inherited_history() -> Option<Value> {
+    if !keeper::runs_inherited(API_SERVER) {
+        return None;
+    }
+    let text = tokio::fs::read(HISTORY_FILE).await.unwrap_or_default();
+    Some(serde_json::from_slice(&text).unwrap_or_default())
+}
+
+async fn record_history(history: &Value) {
+    let write = async {
+        tokio::fs::create_dir_all(muster_files::parent(HISTORY_FILE.as_ref())).await?;
+        tokio::fs::write(HISTORY_FILE, history.to_string()).await
+    };
+    if keeper::get().is_some()
+        && let Err(error) = write.await
+    {
+        warn!(error = chain(&error), "the next musterd will restart the API server");
+    }
 }
 
 async fn renew_certificate(server: &SupervisedUnit, status: &StatusReader) {

@@ -3,11 +3,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use muster_boot::keeper;
 use muster_kubernetes::api::nodes::KubernetesNode;
 use muster_kubernetes::api::watch::WatchCache;
 use muster_kubernetes::units::SupervisedUnit;
 use muster_messages::node::ConfirmMembershipRequest;
 use muster_services::node::node_client::NodeClient;
+use muster_types::kubernetes::KUBELET;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -41,6 +43,10 @@ pub(super) async fn run(
 ) {
     let (key, mut registration) = ((String::new(), own.name.to_string()), Registration::default());
     let mut is_lost = || {
+        // It has registered under an earlier `musterd`.
+        if keeper::runs_inherited(KUBELET) {
+            registration.0 = kubelet.running_since();
+        }
         let has_node = nodes.borrow().as_ref().map(|nodes| nodes.contains_key(&key));
         registration.is_lost(kubelet.running_since(), has_node)
     };

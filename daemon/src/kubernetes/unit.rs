@@ -49,9 +49,10 @@ impl UnitController {
     /// Runs until the supervisor has ended.
     pub(super) async fn run(mut self, unit: &SupervisedUnit) -> Result<(), SupervisorStopped> {
         let name = self.definition.name;
-        let (mut statuses, mut restarts, mut is_started) =
-            (unit.status(), self.orders.get().restarts, false);
+        let (mut statuses, mut restarts, mut is_started) = (unit.status(), 0, false);
         let (begun, mut node) = (Instant::now(), self.status.reader());
+        // The process of an earlier `musterd` has met the conditions of a first start.
+        let mut is_inherited = unit.supervisor.status().borrow().pid.is_some();
         loop {
             self.awaits_network &= node.get_and_update(|node| node.kubernetes.paths.is_none())
                 && begun.elapsed() < NETWORK_TIMEOUT;
@@ -66,7 +67,8 @@ impl UnitController {
                 ))
             } else {
                 let obstacle = self.obstacle.borrow().clone();
-                obstacle.or_else(|| self.missing_dependency().filter(|_| !is_started))
+                obstacle
+                    .or_else(|| self.missing_dependency().filter(|_| !is_started && !is_inherited))
             };
             let was_started = std::mem::replace(&mut is_started, blocked.is_none());
             let status = statuses.borrow_and_update().clone();
@@ -80,11 +82,18 @@ impl UnitController {
             self.status.set_started_logins(unit.started_logins());
             self.status.set_started_version(name, unit.started_version());
             match (was_started, is_started) {
-                (false, true) => unit.start().await?,
+                (false, true) => {
+                    unit.start().await?;
+                    if is_inherited && must_restart {
+                        unit.supervisor.restart().await?;
+                    }
+                }
                 (true, false) => unit.supervisor.stop().await?,
+                (false, false) if is_inherited => unit.supervisor.stop().await?,
                 (true, true) if must_restart || needs_repair => unit.supervisor.restart().await?,
                 _ => {}
             }
+            is_inherited = false;
             tokio::select! {
                 _ = statuses.changed() => {}
                 () = self.orders.changed() => {}

@@ -51,6 +51,7 @@ pub fn prepare(
             problem: format!("cannot become a {role} node: {problem}"),
         }
     };
+    crate::process::left_units::stop_unclaimed();
     let in_use = paths_in_use(state.path(), config, config_file);
     if role == Role::ControlPlane {
         erase_for_promotion(state.path(), &in_use).map_err(|error| failed(&error))?;

@@ -1,13 +1,11 @@
 //! Removes a node. [`decide_removal`] decides, here before the first change and at Raft's leader before the last ones.
 
 use super::slot::SlotGuard;
+use crate::etcd::leadership;
 use crate::operation_error::{ErrorKind, OperationError};
 use crate::operations::context::{Caller, Operations};
-use crate::pki::etcd_clients;
 use crate::process::clock;
 use crate::rollout::controller::MemberOperations;
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use muster_gossip::LivenessView;
 use muster_messages::operator as wire;
 use muster_poll::Poller;
@@ -204,7 +202,11 @@ impl Operations {
             self.with_etcd(|clients| clients.client(state, &self.group.me(), clock::now()))?;
         // An election follows otherwise, which only takes longer.
         if !force
-            && let Ok(Err(error)) = timeout(ETCD_TIMEOUT, self.hand_over_etcd(state, &node)).await
+            && let Ok(Err(error)) = timeout(
+                ETCD_TIMEOUT,
+                leadership::hand_over(state, &node, |node| self.etcd_of(state, node)),
+            )
+            .await
         {
             debug!(error = error.reason, "etcd's leadership is not handed over");
         }
@@ -231,33 +233,6 @@ impl Operations {
                 }
             }
         }
-    }
-
-    /// Moves etcd's leadership to the first other voter that answers, if the node has it.
-    async fn hand_over_etcd(
-        &self,
-        state: &ClusterState,
-        node: &NodeId,
-    ) -> Result<(), OperationError> {
-        let member = self.etcd_of(state, node)?;
-        let own = member.status().await?;
-        if own.leader != Some(own.id) {
-            return Ok(());
-        }
-        let mut answers = FuturesUnordered::new();
-        for (other, _) in etcd_clients::members(state).filter(|(other, _)| other != node) {
-            let other = self.etcd_of(state, &other)?;
-            answers.push(async move { other.status().await });
-        }
-        while let Some(answer) = answers.next().await {
-            if let Ok(other) = answer
-                && !other.learner
-                && other.leader == own.leader
-            {
-                return Ok(member.move_leader(other.id).await?);
-            }
-        }
-        Ok(())
     }
 
     /// Returns whether the node does not acknowledge Raft's leader. False if that is unknown.

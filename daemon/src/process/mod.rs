@@ -7,6 +7,7 @@ pub(crate) mod clock_steps;
 pub mod core_dump;
 pub mod fatal;
 pub mod heartbeat;
+pub mod left_units;
 pub mod log_output;
 pub mod open_files;
 pub mod restart;

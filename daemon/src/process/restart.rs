@@ -8,6 +8,39 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use muster_boot::{InitEnvironment, PLANNED_RESTART};
+use tokio::sync::watch;
+
+/// What restarts. A wider order replaces a narrower one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RestartScope {
+    /// The next `musterd` takes over the units, if `muster-init` keeps them.
+    Musterd,
+    WithUnits,
+}
+
+/// The order to restart this process. Cloneable.
+#[derive(Debug, Clone, Default)]
+pub struct RestartOrder(watch::Sender<Option<RestartScope>>);
+
+impl RestartOrder {
+    /// Returns true for the first order.
+    pub fn give(&self, scope: RestartScope) -> bool {
+        let mut is_first = false;
+        self.0.send_modify(|given| {
+            is_first = given.is_none();
+            *given = Some(scope).max(*given);
+        });
+        is_first
+    }
+
+    pub fn get(&self) -> Option<RestartScope> {
+        *self.0.borrow()
+    }
+
+    pub async fn wait(&self) {
+        self.0.subscribe().wait_for(Option::is_some).await.ok(); // this value has the sender
+    }
+}
 
 /// The program of this process.
 #[derive(Debug, Clone)]

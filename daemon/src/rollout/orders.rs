@@ -124,17 +124,26 @@ fn order(
         Disruption::RestartKubelet => return DisruptRequest { unit: KUBELET.to_owned(), ..order },
         Disruption::Upgrade { release } => {
             let role = |node: &RolloutNode| state.member(&node.node).map(|member| member.role);
-            let is_proven = |other: &RolloutNode| {
+            let has_read_own_files = |other: &RolloutNode| {
                 other.progress == NodeProgress::Done && role(other) == role(node)
             };
-            let starts_twice = !rollout.converges && !rollout.nodes.iter().any(is_proven);
+            let starts_twice = !rollout.converges && !rollout.nodes.iter().any(has_read_own_files);
             let last = match rollout.stage.filter(|_| role(node) == Some(Role::ControlPlane)) {
                 Some(UpgradeStage::ApiServers) => Stage::ApiServers,
                 Some(UpgradeStage::Controllers) => Stage::Controllers,
                 Some(UpgradeStage::Kubelets) | None => Stage::Unspecified,
             };
             let release = release.as_bytes().to_vec();
-            return DisruptRequest { release, starts_twice, stage: last.into(), ..order };
+            // The control plane goes first, and has every kind of unit.
+            let is_proven = rollout.converges
+                || rollout.nodes.iter().any(|other| other.progress == NodeProgress::Done);
+            return DisruptRequest {
+                release,
+                starts_twice,
+                is_proven,
+                stage: last.into(),
+                ..order
+            };
         }
         Disruption::Reboot { os } => {
             Action::Reboot(Reboot { os: os.clone().unwrap_or_default(), drain: drain.into() })
@@ -152,6 +161,7 @@ fn order(
                 Some(UpgradeStage::ApiServers) | None => Stage::Unspecified,
             });
             order.also_leaves = also_leaves(state, release);
+            order.is_proven = true;
             Action::Rollback(release.as_bytes().to_vec())
         }
         Disruption::Rotate { .. } => {

@@ -49,7 +49,8 @@ impl Drop for MountedImage {
     }
 }
 
-/// Makes all units run the programs in this directory; `None` for the installed ones. No unit may run meanwhile.
+/// Makes all units run the programs in this directory; `None` for the installed ones. No unit may start meanwhile.
+/// One that runs keeps its program, because the unmount is lazy.
 pub async fn select(directory: Option<&Path>) -> io::Result<()> {
     if Path::new(STAGE_FILE).exists() {
         fs::remove_file(STAGE_FILE).map_err(failed(format!("remove {STAGE_FILE}")))?;

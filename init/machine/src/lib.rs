@@ -25,7 +25,8 @@ use procfs::{Current as _, CurrentSI as _, KernelStats, LoadAverage, ProcError};
 
 pub use clock::{MAX_NTP_ERROR, has_ntp};
 pub use network::{
-    AddressDetails, FLOATING_LIFETIME, address_details, interfaces, is_floating, link_addresses,
+    AddressDetails, FLOATING_LIFETIME, FLOATING_RESTART_LIFETIME, address_details, interfaces,
+    is_floating, link_addresses,
 };
 pub use sockets::{has_connections, port_holder};
 

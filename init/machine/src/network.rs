@@ -49,6 +49,9 @@ const VRRP_MACS: [&str; 2] = ["00:00:5e:00:01:", "00:00:5e:00:02:"];
 /// Seconds for which the kernel keeps a floating address that is not renewed: the least that it allows.
 pub const FLOATING_LIFETIME: u32 = 1;
 
+/// The same while the `musterd` of the only control-plane node restarts.
+pub const FLOATING_RESTART_LIFETIME: u32 = 20;
+
 /// Returns true if this machine has the address as a floating one of Muster.
 pub fn is_floating(address: IpAddr) -> bool {
     address_details().is_ok_and(|all| all.get(&address).is_some_and(|one| one.is_floating))
@@ -67,7 +70,7 @@ fn has_floating_form(message: &AddressMessage) -> bool {
     message.header.prefix_len == bits
         && message.attributes.iter().any(|attribute| {
             matches!(attribute, AddressAttribute::CacheInfo(times)
-                if times.ifa_preferred == 0 && times.ifa_valid <= FLOATING_LIFETIME)
+                if times.ifa_preferred == 0 && times.ifa_valid <= FLOATING_RESTART_LIFETIME)
         })
 }
 

@@ -33,7 +33,7 @@ pub(super) fn spawn(
 
 fn enlarge(output: &PipeReader) {
     if let Err(error) = fcntl_setpipe_size(output, PIPE_SIZE) {
-        debug!(%error, "the output of a unit keeps the usual buffer");
+        debug!(error = chain(&error), "the output of a unit keeps the usual buffer");
     }
 }
 
@@ -41,7 +41,7 @@ fn enlarge(output: &PipeReader) {
 pub(super) fn wait(pidfd: &OwnedFd) {
     if let Err(error) = retry_on_intr(|| poll(&mut [PollFd::new(pidfd, PollFlags::IN)], None)) {
         // `collect` then stops it.
-        warn!(%error, "cannot wait for a unit");
+        warn!(error = chain(&error), "cannot wait for a unit");
     }
 }
 

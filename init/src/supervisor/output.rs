@@ -5,6 +5,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
 use muster_boot::keeper;
+use muster_types::error::chain;
 use rustix::io::retry_on_intr;
 use rustix::pipe::{SpliceFlags, tee};
 
@@ -33,7 +34,7 @@ pub(super) fn copy(
             }
         };
         if let Err(error) = pass(&output, &mirror, &mut write) {
-            tracing::warn!(%error, "cannot read the output of a unit");
+            tracing::warn!(error = chain(&error), "cannot read the output of a unit");
         }
         done.send(last.finish()).ok(); // no receiver if the start failed
     })?;

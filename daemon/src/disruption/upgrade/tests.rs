@@ -44,6 +44,7 @@ fn order(is_accepted: bool) -> UpgradeOrder {
         left: release(2).digest.into(),
         verdict: if is_accepted { TrialVerdict::Accepted } else { TrialVerdict::Open },
         starts_twice: false,
+        is_proven: false,
         deadline,
         stage: UpgradeStage::Kubelets,
     }
@@ -92,7 +93,7 @@ fn a_release_on_trial_neither_restarts_nor_expires_while_another_node_is_away() 
 /// After a loss of power the order came before the configuration, and a good release counted as failed.
 #[tokio::test]
 async fn a_node_that_has_just_started_waits_for_its_release_and_the_keys() {
-    let (releases, restart) = (NodeReleases::new(Path::new("unused")), watch::Sender::new(false));
+    let (releases, restart) = (NodeReleases::new(Path::new("unused")), RestartOrder::default());
     let upgrades = NodeUpgrader::new(Arc::default(), releases, restart);
     assert!(upgrades.copy(order(false)).now_or_never().is_none());
     assert!(upgrades.check_upgrade((release(2).digest, false), None).now_or_never().is_none());
@@ -135,11 +136,12 @@ fn the_second_start_is_ordered_together_with_its_record() {
     let order = UpgradeOrder { starts_twice: true, ..order(true) };
     test_slots::begin_trial(root.path(), order.release);
     let paths = NodePaths { state_dir: root.path().to_owned(), ..NodePaths::default() };
-    let (restart, is_ordered) = watch::channel(false);
-    let upgrader = NodeUpgrader::new(Arc::new(paths), NodeReleases::new(root.path()), restart);
+    let restart = RestartOrder::default();
+    let upgrader =
+        NodeUpgrader::new(Arc::new(paths), NodeReleases::new(root.path()), restart.clone());
     let slots = test_slots::open(root.path(), BootSlot::A);
     let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
-    assert_eq!((action.unwrap(), *is_ordered.borrow()), (Action::StartAgain, true));
+    assert_eq!((action.unwrap(), restart.get().is_some()), (Action::StartAgain, true));
     // A repetition that was on its way must not take the record for the second start.
     let action = upgrader.decide_and_record(&slots, &order, TrialReadiness::Ready);
     assert_eq!(action.unwrap(), Action::Report(DisruptionProgress::Working));
@@ -163,4 +165,22 @@ fn a_release_whose_musterd_has_fallen_back_is_tried_again_or_left() {
     assert_eq!(next(&order(false), &status, TrialState { has_fallen_back: true, ..READY }), failed);
     let rollback = UpgradeOrder { is_rollback: true, ..order(false) };
     assert_eq!(next(&rollback, &status, READY), Action::Install);
+}
+
+#[test]
+fn units_restart_until_the_release_has_started_them_from_cold() {
+    use RestartScope::{Musterd, WithUnits};
+    let reject = Action::Reject(String::new());
+    for (action, is_proven, has_inherited, expected) in [
+        (&Action::Install, false, false, WithUnits),
+        (&Action::Install, true, false, Musterd),
+        (&Action::StartAgain, false, false, Musterd),
+        // A crash has come between the switch and its restart.
+        (&Action::StartAgain, false, true, WithUnits),
+        (&Action::StartAgain, true, true, Musterd),
+        (&reject, true, true, WithUnits),
+    ] {
+        let order = UpgradeOrder { is_proven, ..order(false) };
+        assert_eq!(restart_scope(action, &order, has_inherited), expected, "{action:?} {order:?}");
+    }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::raft::{AddressLease, LEASE_TIME};
+use crate::raft::{AddressLease, LEASE_TIME, RaftGroup};
 use crate::status::{FloatingAddressStatus, StatusWriter};
 
 /// Interval of renewals. Three may fail before the kernel removes the address.
@@ -39,6 +39,7 @@ const ANNOUNCE_EVERY: u64 = 40;
 #[derive(Debug)]
 pub(super) struct AddressHolder {
     pub(super) address: IpAddr,
+    pub(super) group: RaftGroup,
     /// The configured interface. It is closed when the configuration no longer has the address.
     pub(super) interface: watch::Receiver<Option<String>>,
     pub(super) server: watch::Receiver<UnitStatus>,
@@ -51,6 +52,8 @@ pub(super) struct AddressHolder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReleaseCause {
     PlannedStop,
+    /// Only `musterd` restarts, and no other node could take the address.
+    Takeover,
     ServerFailed,
     LinkChanged,
     NotConfigured,
@@ -125,6 +128,15 @@ impl AddressHolder {
             ending.run_until_cancelled(self.report_conflicts(floating)),
         );
         self.status.set_floating_conflict(self.address, None);
+        if failure.is_none() && planned == Some(ReleaseCause::Takeover) {
+            if let Err(error) = blocking(move || floating.leave_assigned()).await {
+                warn!(
+                    error = chain(&error),
+                    "the floating address is silent until musterd is back"
+                );
+            }
+            return lease.abandon();
+        }
         match blocking(move || floating.remove()).await {
             Ok(()) => lease.release(),
             Err(error) => {
@@ -214,6 +226,7 @@ impl AddressHolder {
                 unready_since.or(Some(Instant::now())).filter(|_| !status.health.is_healthy());
             let unready_for = unready_since.map_or_default(|since| since.elapsed());
             match server_cause(&status, unready_for, self.stop.is_cancelled()) {
+                Some(ReleaseCause::PlannedStop) if self.stays() => return ReleaseCause::Takeover,
                 Some(ReleaseCause::PlannedStop) => break,
                 Some(cause) => return cause,
                 None => {}
@@ -235,6 +248,10 @@ impl AddressHolder {
             () = ended => {}
         }
         ReleaseCause::PlannedStop
+    }
+
+    fn stays(&self) -> bool {
+        muster_boot::keeper::is_leaving() && self.group.state().control_plane_ids().len() == 1
     }
 
     async fn locate(&self) -> Result<FloatingAddress, String> {

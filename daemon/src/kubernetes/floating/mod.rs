@@ -51,6 +51,7 @@ impl FloatingAddressController {
                         let (sender, interface) = watch::channel(name.clone());
                         let holder = AddressHolder {
                             address,
+                            group: self.group.clone(),
                             interface,
                             server: self.server.clone(),
                             drain: ConnectionDrain::new(address, &self.host),

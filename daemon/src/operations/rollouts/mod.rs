@@ -1,5 +1,6 @@
 //! Starts a rollout: completes its plan, and refuses a plan that the nodes cannot carry out.
 
+mod cold_start;
 mod etcd_upgrade;
 mod kubernetes_upgrade;
 pub(crate) mod request;
@@ -37,7 +38,7 @@ impl Operations {
         mut state: Arc<ClusterState>,
         request: RolloutRequest,
     ) -> Result<wire::StartRolloutReply, OperationError> {
-        let RolloutRequest { mut start, upgrade, is_dry_run } = request;
+        let RolloutRequest { mut start, upgrade, is_dry_run, has_order } = request;
         let nonce = start.nonce;
         if let Some(reply) = started(&state, nonce) {
             return Ok(reply);
@@ -61,6 +62,9 @@ impl Operations {
         for check in &start.options.checks {
             user_check::validate(check, &self.node.paths.config_dir)
                 .map_err(OperationError::invalid)?;
+        }
+        if matches!(start.disruption, Disruption::Upgrade { .. }) && !has_order {
+            cold_start::sort(&self.node.status, &state, &mut start.nodes).await;
         }
         warnings.extend(self.check_kubernetes_upgrade(caller, &state, &mut start, &upgrade).await?);
         self.add_image_drains(&state, &mut start, &upgrade);

@@ -21,6 +21,7 @@ use muster_types::{DurationMillis, NodeId, NodeSelector};
 use crate::config::agreed;
 use crate::pki::certificate::generate_authorities;
 use crate::process::clock::cluster_now;
+use crate::status::MUSTERD;
 
 /// Defaults of the options.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -61,6 +62,8 @@ pub(crate) struct RolloutRequest {
     /// The caller's consents and exceptions for an upgrade or a rollback.
     pub(super) upgrade: Upgrade,
     pub(super) is_dry_run: bool,
+    /// The operator has chosen the order of the nodes.
+    pub(crate) has_order: bool,
 }
 
 impl RolloutRequest {
@@ -77,7 +80,8 @@ impl RolloutRequest {
             _ => Upgrade::default(),
         };
         let is_dry_run = request.dry_run;
-        Ok(Self { start: parse_start(state, by, request)?, upgrade, is_dry_run })
+        let has_order = !request.order.is_empty() || !request.group_by.is_empty();
+        Ok(Self { start: parse_start(state, by, request)?, upgrade, is_dry_run, has_order })
     }
 }
 
@@ -103,7 +107,9 @@ fn parse_start(
         return Err(invalid("a shutdown or a reset must name its nodes"));
     }
     let all = match &disruption {
-        Disruption::RestartUnit { unit } if !is_worker_unit(unit) => "role=control-plane",
+        Disruption::RestartUnit { unit } if unit != MUSTERD && !is_worker_unit(unit) => {
+            "role=control-plane"
+        }
         _ => "all",
     };
     let mut nodes = select(state, &request.nodes, all)?;

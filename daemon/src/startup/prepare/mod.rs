@@ -308,8 +308,10 @@ fn check_ports(
         return Err(refuse(&problem));
     }
     let etcd = match config.role {
-        Role::ControlPlane => ports::etcd_problems(addresses.first.local).next(),
-        Role::Worker => None,
+        Role::ControlPlane if !muster_boot::keeper::is_unclaimed("etcd") => {
+            ports::etcd_problems(addresses.first.local).next()
+        }
+        Role::ControlPlane | Role::Worker => None,
     };
     match etcd {
         // Raft needs this member, also without its etcd. The unit tries again to start it.

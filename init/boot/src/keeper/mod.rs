@@ -15,6 +15,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, SocketType, sockopt};
 use rustix::process::{Pid, getppid};
 
@@ -33,7 +34,8 @@ pub struct Keeper {
     unclaimed: Mutex<BTreeMap<String, Item>>,
     /// The sockets that this process has opened or taken, with their notes.
     sockets: Mutex<BTreeMap<String, (OwnedFd, String)>>,
-    has_inherited_units: bool,
+    /// The pidfds of the units that were running when this process started.
+    inherited: BTreeMap<String, OwnedFd>,
     is_leaving: AtomicBool,
 }
 
@@ -65,14 +67,19 @@ pub fn connect() -> io::Result<()> {
     // No child may talk to `muster-init`.
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     let items = ask(&socket, &KeeperRequest::List)?;
-    let has_inherited_units = items.iter().any(is_running);
+    let mut inherited = BTreeMap::new();
+    for item in items.iter().filter(|item| item.pid != 0 && item.body.exit.is_none()) {
+        if let Some(pidfd) = item.descriptors.first() {
+            inherited.insert(item.body.name.clone(), pidfd.try_clone()?);
+        }
+    }
     let unclaimed = items.into_iter().map(|item| (item.body.name.clone(), item)).collect();
     KEEPER.get_or_init(|| Keeper {
         socket,
         init,
         unclaimed: Mutex::new(unclaimed),
         sockets: Mutex::default(),
-        has_inherited_units,
+        inherited,
         is_leaving: AtomicBool::new(false),
     });
     Ok(())
@@ -85,7 +92,14 @@ pub fn get() -> Option<&'static Keeper> {
 
 /// Returns true if a unit was running when this process started.
 pub fn has_inherited_units() -> bool {
-    get().is_some_and(|keeper| keeper.has_inherited_units)
+    get().is_some_and(|keeper| !keeper.inherited.is_empty())
+}
+
+/// Returns true while the process runs that an earlier `musterd` has started for this unit.
+pub fn runs_inherited(unit: &str) -> bool {
+    let Some(pidfd) = get().and_then(|keeper| keeper.inherited.get(unit)) else { return false };
+    // In doubt it runs.
+    poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&Timespec::default())) != Ok(1)
 }
 
 /// Returns true if an earlier `musterd` has left this unit or socket, and nothing has taken it yet. It has its ports.
@@ -158,10 +172,6 @@ impl Keeper {
         let items = ask(&self.socket, &KeeperRequest::Release { names: vec![unit.to_owned()] })?;
         Ok(items.first().and_then(|item| item.body.exit))
     }
-}
-
-fn is_running(item: &Item) -> bool {
-    item.pid != 0 && item.body.exit.is_none()
 }
 
 /// Each request has its own socket for the reply, so threads do not wait for each other.

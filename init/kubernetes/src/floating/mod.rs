@@ -8,7 +8,7 @@ mod neighbours;
 use std::io;
 use std::net::IpAddr;
 
-use muster_machine::{FLOATING_LIFETIME, netlink};
+use muster_machine::{FLOATING_LIFETIME, FLOATING_RESTART_LIFETIME, netlink};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
     AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage,
@@ -56,9 +56,18 @@ impl FloatingAddress {
 
     /// Assigns the address for [`FLOATING_LIFETIME`] from now. The kernel then removes it, whatever this process does.
     pub fn assign(&self) -> io::Result<()> {
+        self.assign_for(FLOATING_LIFETIME)
+    }
+
+    /// Assigns the address until the next `musterd` renews it. That outlasts the lease, so no other node may want it.
+    pub fn leave_assigned(&self) -> io::Result<()> {
+        self.assign_for(FLOATING_RESTART_LIFETIME)
+    }
+
+    fn assign_for(&self, seconds: u32) -> io::Result<()> {
         // Alone in its subnet and deprecated, it is the source of no connection.
         let mut times = AddressCacheInfo::default();
-        times.ifa_valid = FLOATING_LIFETIME;
+        times.ifa_valid = seconds;
         let flags =
             if self.address.is_ipv6() { AddressFlags::NoDad } else { AddressFlags::empty() };
         let mut message = self.message();

@@ -173,6 +173,7 @@ fn events() -> impl Strategy<Value = ProcessEvent> {
         (1..9u32).prop_map(|pid| ProcessEvent::Spawned { pid }),
         (0.0..1.0).prop_map(|jitter| ProcessEvent::NotSpawned { jitter }),
         Just(ProcessEvent::Refused),
+        Just(ProcessEvent::Found { pid: 9 }),
         (0.0..1.0).prop_map(|jitter| ProcessEvent::Exited { exit: ProcessExit::Code(1), jitter }),
         any::<bool>().prop_map(|answered| ProcessEvent::Probed { answered }),
         Just(ProcessEvent::Tick),
@@ -194,13 +195,14 @@ proptest! {
             let possible = match event {
                 ProcessEvent::Spawned { .. } | ProcessEvent::NotSpawned { .. } | ProcessEvent::Refused => asked_for,
                 ProcessEvent::Exited { .. } => alive,
+                ProcessEvent::Found { .. } => machine.state() == ProcessState::Stopped,
                 ProcessEvent::SetDesired(_) | ProcessEvent::Probed { .. } | ProcessEvent::Tick => true,
             };
             if !possible {
                 continue;
             }
             match event {
-                ProcessEvent::Spawned { .. } => (alive, asked_for) = (true, false),
+                ProcessEvent::Spawned { .. } | ProcessEvent::Found { .. } => (alive, asked_for) = (true, false),
                 ProcessEvent::NotSpawned { .. } | ProcessEvent::Refused => asked_for = false,
                 ProcessEvent::Exited { .. } => alive = false,
                 ProcessEvent::SetDesired(_) | ProcessEvent::Probed { .. } | ProcessEvent::Tick => {}

@@ -153,7 +153,11 @@ pub(super) fn takeover_check(
     command: impl Fn(InstalledEtcdProgram) -> CommandSpec + Send + Sync + 'static,
     shared: StartContext,
 ) -> TakeoverCheck {
-    Arc::new(move |_: &StartNote| {
+    Arc::new(move |note: &StartNote| {
+        // The plan forgets a recovery once another member has joined.
+        if note.details["recovery"].as_u64() < spec.recovery.map(|timeline| timeline.0) {
+            return Err(io::Error::other("its recovery"));
+        }
         let binary = locate_blocking(EtcdProgram::Etcd, Some(&spec.binary.path));
         let binary = binary.map_err(io::Error::other)?;
         let data = dir.generation_state(spec.generation).map_err(io::Error::other)?;
@@ -179,7 +183,7 @@ fn describe(command: &CommandSpec, spec: &EtcdSpec, flags: &CommandLineFlags) ->
     }
     let authorities = spec.credentials.authorities.certificates().iter();
     note.add("its authorities", &authorities.map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat());
-    note.add("its recovery", format!("{:?}", spec.recovery).as_bytes());
+    note.details = serde_json::json!({"recovery": spec.recovery});
     note
 }
 

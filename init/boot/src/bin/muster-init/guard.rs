@@ -90,7 +90,7 @@ impl BootGuard {
             action = match self.serve(slot, limit)? {
                 ChildExit::Requested { code } => return Ok(code),
                 ChildExit::Restart => {
-                    given_up = None;
+                    (given_up, self.crashes) = (None, 0);
                     self.decide(BootEvent::Start, true)
                 }
                 ChildExit::Failed { code: its_code, event } => {

@@ -17,7 +17,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, getpid, pidfd_send_signal, set_child_subreaper, wait,
 };
 
-use crate::report::report;
+use crate::report::{print, report};
 
 /// Time between SIGTERM and SIGKILL, and then for the kernel to end the units.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -203,20 +203,28 @@ fn reap() -> io::Result<Vec<(Pid, i32)>> {
 
 /// Ends the processes among these entries. Their last output goes to standard error, because no `musterd` will read it.
 fn stop(entries: &[Entry]) {
-    let running: Vec<_> = entries.iter().filter_map(Entry::running).collect();
-    for signal in [Signal::TERM, Signal::KILL] {
-        for pidfd in &running {
-            // It fails only if the process has ended.
-            pidfd_send_signal(pidfd, signal).ok();
-        }
-        let until = Instant::now() + STOP_TIMEOUT;
-        for pidfd in &running {
-            wait_for_end(pidfd, until);
-        }
+    // The API server needs etcd for its last requests.
+    let (last, first): (Vec<_>, Vec<_>) =
+        entries.iter().partition(|entry| entry.item.name == "etcd");
+    for group in [first, last] {
+        end(&group.into_iter().filter_map(Entry::running).collect::<Vec<_>>());
     }
     for entry in entries.iter().filter(|entry| entry.pid != 0) {
         if let Some(Err(error)) = entry.descriptors.get(1).map(print_rest) {
             report(&format!("cannot print the last output of {}: {error}", entry.item.name));
+        }
+    }
+}
+
+fn end(processes: &[&OwnedFd]) {
+    for signal in [Signal::TERM, Signal::KILL] {
+        for pidfd in processes {
+            // It fails only if the process has ended.
+            pidfd_send_signal(pidfd, signal).ok();
+        }
+        let until = Instant::now() + STOP_TIMEOUT;
+        for pidfd in processes {
+            wait_for_end(pidfd, until);
         }
     }
 }
@@ -230,5 +238,8 @@ fn wait_for_end(pidfd: &OwnedFd, until: Instant) {
 fn print_rest(output: &OwnedFd) -> io::Result<()> {
     // A child of the process may hold the pipe open.
     let length = ioctl_fionread(output)?;
-    io::copy(&mut File::from(output.try_clone()?).take(length), &mut io::stderr()).map(drop)
+    let mut rest = Vec::new();
+    File::from(output.try_clone()?).take(length).read_to_end(&mut rest)?;
+    let is_printed = rest.chunks(rustix::pipe::PIPE_BUF).all(print);
+    if is_printed { Ok(()) } else { Err(ErrorKind::TimedOut.into()) }
 }

@@ -10,11 +10,14 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes a line to standard error, unless nothing reads it. One line fits into a pipe that has room.
 pub(crate) fn report(line: &str) {
+    print(format!("muster-init: {line}\n").as_bytes());
+}
+
+/// Writes at most `PIPE_BUF` bytes. Returns false if nothing reads them.
+pub(crate) fn print(bytes: &[u8]) -> bool {
     let mut stderr = io::stderr();
     let timeout = Timespec::try_from(REPORT_TIMEOUT).ok();
     let is_ready = poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], timeout.as_ref());
-    if is_ready.is_ok_and(|ready| ready > 0) {
-        // One call, so that lines of `musterd` do not break it.
-        stderr.write_all(format!("muster-init: {line}\n").as_bytes()).ok();
-    }
+    // One call, so that lines of `musterd` do not break it.
+    is_ready.is_ok_and(|ready| ready > 0) && stderr.write_all(bytes).is_ok()
 }
