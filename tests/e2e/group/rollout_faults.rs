@@ -193,7 +193,7 @@ fn common_release(cluster: &LabCluster) -> Result<Value> {
 fn kill_musterd(cluster: &mut LabCluster, name: &str, outages: &OutageWatcher) -> Result<()> {
     let init = cluster.node_mut(name).process.as_mut().context("it runs")?;
     let parent = init.pid().to_string();
-    let child = || lab::run("pgrep", &["-P", &parent]);
+    let child = || lab::run("pgrep", &["-P", &parent, "musterd"]);
     let mut killed = String::new();
     eventually("a musterd to kill", || {
         outages.excuse(&[name], || {

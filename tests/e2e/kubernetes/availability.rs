@@ -107,13 +107,12 @@ fn a_rebooted_worker_needs_only_an_api_server(
     );
     lab.heal()?;
     eventually("a kubelet with new certificates", || {
-        ensure!(
-            certificates(cluster, "worker-1")?.is_disjoint(&saved)
-                && pid(worker, "kubelet")? != kubelet
-        );
+        ensure!(certificates(cluster, "worker-1")?.is_disjoint(&saved));
         Ok(())
     })?;
-    cluster.until_healthy()
+    cluster.until_healthy()?;
+    ensure!(pid(worker, "kubelet")? == kubelet, "kubelet has restarted for the same authorities");
+    Ok(())
 }
 
 /// Returns the option with the node's addresses, from the running kubelet.

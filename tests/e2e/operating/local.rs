@@ -86,10 +86,11 @@ fn pid(cluster: &Value, node: &str) -> Result<i32> {
     Ok(found["pid"].as_i64().with_context(|| found.to_string())?.try_into()?)
 }
 
-/// Returns the only child of a process.
+/// Returns the first child of a process.
 fn child(pid: i32) -> Result<i32> {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
-    children.trim().parse().with_context(|| format!("the children of {pid}: {children:?}"))
+    let first = children.split_whitespace().next().unwrap_or_default();
+    first.parse().with_context(|| format!("the children of {pid}: {children:?}"))
 }
 
 fn runs(pid: i32) -> bool {
