@@ -114,7 +114,7 @@ prepare_guest() (
 
 prepare_dns_clients() { deploy/prerequisites.sh nginx-light haproxy; }
 
-prepare_kubernetes_clients() { deploy/prerequisites.sh apache2-utils bind9-dnsutils docker-registry; }
+prepare_kubernetes_clients() { deploy/prerequisites.sh apache2-utils bind9-dnsutils docker-registry rclone fuse3; }
 
 # The upgrade ends at the usual version. One that the user has chosen is upgraded to a relabelled copy.
 prepare_two_minors() {

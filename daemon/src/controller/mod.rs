@@ -15,6 +15,7 @@ use crate::process::tasks::CriticalTasks;
 use crate::raft::RaftGroup;
 use crate::status::StatusReader;
 use crate::status::controllers::ControllerStatuses;
+use crate::status::shutdown::ClusterShutdown;
 
 /// The result of a round after which only a changed input can bring new work.
 pub(crate) const UNTIL_CHANGED: Duration = Duration::MAX;
@@ -57,13 +58,14 @@ pub(crate) async fn next_result<T: 'static>(tasks: &mut JoinSet<T>) -> T {
 pub(crate) struct Runtime {
     group: RaftGroup,
     statuses: ControllerStatuses,
+    shutdown: ClusterShutdown,
     stop: CancellationToken,
 }
 
 impl Runtime {
     pub(crate) fn new(group: RaftGroup, status: &StatusReader, stop: CancellationToken) -> Self {
         let statuses = status.get(|node| node.controllers.clone());
-        Self { group, statuses, stop }
+        Self { group, statuses, shutdown: status.cluster_shutdown(), stop }
     }
 
     /// Runs [`Self::while_leading`] as a task of its own.
@@ -106,6 +108,8 @@ impl Runtime {
                 // A round must make no further step once the lead is known to be lost.
                 biased;
                 () = self.stop.cancelled() => {}
+                // The nodes that vanish now have not failed, so nothing is to be repaired.
+                () = self.shutdown.begun() => self.stop.cancelled().await,
                 () = tenure.ended() => {}
                 () = Box::pin(rounds) => {}
             }

@@ -1,6 +1,7 @@
 //! Disruptions of this node that a rollout orders: restarts, upgrades and reboots.
 
 pub mod call_flag;
+pub(crate) mod cluster_shutdown;
 pub mod damaged_log;
 mod drain;
 mod former_programs;
@@ -25,6 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_boot::keeper;
 use muster_kubernetes::spec::NodeSpec;
 use muster_messages::node::DisruptReply;
 use muster_messages::node::disrupt_reply::Result as Outcome;
@@ -35,7 +37,6 @@ use muster_types::kubernetes::UpgradeStage;
 use muster_types::text::sanitize;
 use muster_types::{LogIndex, NodeName, Role};
 use muster_units::units::UnitName;
-use tokio::sync::watch;
 use tracing::info;
 
 pub use self::job::DisruptionProgress;
@@ -47,6 +48,7 @@ use self::upgrade::{NodeUpgrader, TrialReadiness, UpgradeOrder};
 use crate::machine::kept_settings;
 use crate::machine::node_paths::NodePaths;
 use crate::membership::node_reset::check_kernel;
+use crate::process::restart::{RestartOrder, RestartScope};
 use crate::releases::NodeReleases;
 use crate::status::unit_orders::UnitOrders;
 use crate::status::{NodeStatus, StatusReader};
@@ -59,14 +61,16 @@ const MAX_PLAN_AGE: Duration = Duration::from_mins(10);
 
 const MALFORMED: &str = "the digest of the release is malformed";
 
+const KEEPS_NO_UNITS: &str = "its units would restart too, because it does not run under a muster-init of 0.3.0 \
+                              or later; install that, or leave out --keep-units";
+
 /// Makes the disruptions of this node.
 #[derive(Debug)]
 pub struct DisruptionExecutor {
     /// A random number of this start of `musterd`.
     pub instance: u64,
     name: NodeName,
-    /// True once `musterd` is to be restarted.
-    restart: watch::Sender<bool>,
+    restart: RestartOrder,
     unit: Mutex<Option<UnitRestart>>,
     pub upgrades: NodeUpgrader,
     stages: Stages,
@@ -102,8 +106,9 @@ impl DisruptionExecutor {
         name: NodeName,
         paths: Arc<NodePaths>,
         releases: NodeReleases,
-    ) -> (Self, watch::Receiver<bool>) {
-        let (restart, ordered) = watch::channel(false);
+    ) -> (Self, RestartOrder) {
+        let restart = RestartOrder::default();
+        let ordered = restart.clone();
         let first_index = AtomicU64::new(u64::MAX);
         let (preparation, reboot) = (Job::default(), reboot::RebootJobs::default());
         let upgrades = NodeUpgrader::new(Arc::clone(&paths), releases, restart.clone());
@@ -146,8 +151,11 @@ impl DisruptionExecutor {
                 DisruptionProgress::Working
             }
             OrderKind::AwaitUpdater if is_forbidden => DisruptionProgress::Cancelled,
-            OrderKind::RestartNode if self.is_new(order) => self.restart_node(order),
-            OrderKind::AwaitUpdater | OrderKind::RestartNode => DisruptionProgress::Done,
+            OrderKind::RestartNode if self.may_have_older_units(order) => self.restart_node(order),
+            OrderKind::RestartMusterd if self.is_new(order) => self.restart_musterd(order),
+            OrderKind::AwaitUpdater | OrderKind::RestartNode | OrderKind::RestartMusterd => {
+                DisruptionProgress::Done
+            }
             // Even after the restart: nobody attends a rollout that would wait for the stopped unit.
             OrderKind::RestartUnit(_) if is_forbidden && order.is_automatic => {
                 DisruptionProgress::Cancelled
@@ -251,7 +259,11 @@ impl DisruptionExecutor {
                 missing_unit(&unit)
             }
             OrderKind::Malformed => DisruptionProgress::Failed(MALFORMED.to_owned()),
+            OrderKind::RestartMusterd if keeper::get().is_none() => {
+                DisruptionProgress::Failed(KEEPS_NO_UNITS.to_owned())
+            }
             OrderKind::RestartNode
+            | OrderKind::RestartMusterd
             | OrderKind::RestartUnit(_)
             | OrderKind::AwaitUpdater
             | OrderKind::Rotate { .. } => DisruptionProgress::Done,
@@ -273,23 +285,38 @@ impl DisruptionExecutor {
         order.instance == self.instance
     }
 
+    /// Returns true unless all units have started after the order was given. A crash of `musterd` does not restart them.
+    fn may_have_older_units(&self, order: &Order) -> bool {
+        self.is_new(order) || keeper::has_inherited_units()
+    }
+
     /// Restarts `musterd` unless it has started with the keys of this phase. etcd and the API server read theirs once.
     fn load_keys(&self, order: &Order) -> DisruptionProgress {
-        if !self.is_new(order) && self.first_index.load(Ordering::SeqCst) >= order.rollout() {
+        if !self.may_have_older_units(order)
+            && self.first_index.load(Ordering::SeqCst) >= order.rollout()
+        {
             return DisruptionProgress::Done;
         }
         self.restart_node(order)
     }
 
-    /// Restarts `musterd` outside of a rollout.
+    /// Restarts `musterd` and its units outside of a rollout.
     pub fn restart(&self) {
-        self.restart.send_replace(true);
+        self.restart.give(RestartScope::WithUnits);
+    }
+
+    fn restart_musterd(&self, order: &Order) -> DisruptionProgress {
+        self.once_permitted(order, || {
+            if self.restart.give(RestartScope::Musterd) {
+                info!(rollout = order.rollout(), "a rollout restarts musterd alone");
+            }
+        })
     }
 
     fn restart_node(&self, order: &Order) -> DisruptionProgress {
         self.once_permitted(order, || {
             kept_settings::release_at_next_start(&self.paths.state_dir);
-            if !self.restart.send_replace(true) {
+            if self.restart.give(RestartScope::WithUnits) {
                 info!(rollout = order.rollout(), "a rollout restarts musterd");
             }
         })
@@ -325,6 +352,7 @@ impl DisruptionExecutor {
             left: left.cloned().unwrap_or_else(|| switch.release.into()),
             verdict: switch.verdict.clone(),
             starts_twice: switch.starts_twice,
+            is_proven: switch.is_proven,
             deadline: switch.deadline,
             stage: switch.stage,
         };
@@ -356,7 +384,7 @@ impl DisruptionExecutor {
         let Some((name, pid)) = status.get(|node| process(node, unit)) else {
             return missing_unit(unit);
         };
-        match need(order.attempt, self.is_new(order), *last, pid) {
+        match need(order.attempt, self.may_have_older_units(order), *last, pid) {
             UnitStep::Nothing => DisruptionProgress::Done,
             UnitStep::Restart => self.once_permitted(order, || {
                 info!(rollout = order.rollout(), unit = %name, "a rollout restarts a unit");
@@ -444,7 +472,7 @@ mod tests {
                 let (action, drain) = (action.clone(), Some(drain.into()));
                 let order = DisruptRequest { drain, action, ..order(rollout, node.instance, "") };
                 let reply = node.disrupt(&Order::from(&order), &status, &orders, true).await;
-                assert_eq!((reply.result(), *restart.borrow()), expected, "{order:?}");
+                assert_eq!((reply.result(), restart.get().is_some()), expected, "{order:?}");
             }
         }
     }
@@ -455,14 +483,14 @@ mod tests {
         let (status, root) = (writer.reader(), tempfile::tempdir().unwrap());
         let (state_dir, config_dir) = (root.path().to_owned(), root.path().to_owned());
         let paths = NodePaths { state_dir, config_dir, ..NodePaths::default() };
-        let (node, restart) = DisruptionExecutor::new(
+        let (mut node, _) = DisruptionExecutor::new(
             "w-1".parse().unwrap(),
             Arc::new(paths),
             NodeReleases::new("unused".as_ref()),
         );
         let begun = order(1, node.instance, "");
         node.disrupt(&Order::from(&begun), &status, &orders, true).await;
-        assert!(node.restart.send_replace(false));
+        assert!(std::mem::take(&mut node.restart).get().is_some());
 
         writer.set_log_check(LogCheck::Damaged("a bit".to_owned()));
         let reboot = Action::Reboot(Reboot { os: String::new(), drain: Drain::Done.into() });
@@ -472,7 +500,7 @@ mod tests {
             while failure.is_empty() {
                 tokio::task::yield_now().await;
                 failure = node.disrupt(&Order::from(&next), &status, &orders, false).await.failure;
-                assert!(!*restart.borrow());
+                assert_eq!(node.restart.get(), None);
             }
             assert_eq!(failure, format!("{NOT_DISRUPTED}: {}", damaged_log::REFUSAL));
         }

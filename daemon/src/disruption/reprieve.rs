@@ -19,7 +19,11 @@ pub async fn run(own: Arc<Participant>, stop: CancellationToken) {
     stop.run_until_cancelled(Box::pin(async {
         let slots = || own.executor.upgrades.status();
         while slots().await.is_some_and(|it| matches!(it.phase, BootPhase::OnTrial { .. })) {
-            if must_keep_running(&own.node.status, &own.node.orders) || is_voter_away(&own).await {
+            let goes_down = own.node.status.cluster_shutdown().has_begun();
+            if goes_down
+                || must_keep_running(&own.node.status, &own.node.orders)
+                || is_voter_away(&own).await
+            {
                 signal_init(REPRIEVE);
             }
             sleep(HEARTBEAT_INTERVAL).await;

@@ -25,7 +25,7 @@ pub(crate) async fn stop_pods(participant: &Participant) {
     let parts =
         status.get(|node| node.kubernetes.specs.clone().zip(node.kubernetes.runtime.clone()));
     let Some((specs, runtime)) = parts else { return };
-    if !is_going_down(participant).await {
+    if status.cluster_shutdown().has_stopped_pods() || !is_going_down(participant).await {
         return;
     }
     info!("the machine goes down; stopping its pods");

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_boot::keeper;
 use muster_formation::FormationError;
 use muster_formation::birth::failpoint::FailPointHook;
 use muster_formation::planner::JoinOnlyReason;
@@ -17,7 +18,7 @@ use muster_transport::hello::{self, HelloHandler, PeerRejection};
 use muster_types::limits::{MAX_MESSAGE, MAX_VIEW};
 use muster_units::logs::ProcessLog;
 use muster_units::units::UnitName;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -27,7 +28,9 @@ use crate::api::hello::{HelloService, JoinLimiter, TokenValidityCache, audit, re
 use crate::api::local::NodeCalls;
 use crate::api::node::NodeService;
 use crate::audit::stop_notice;
+use crate::disruption::cluster_shutdown;
 use crate::disruption::participant::Participant;
+use crate::etcd::leadership;
 use crate::health::node_status;
 use crate::kubernetes::shutdown;
 use crate::machine::home::HomeMachine;
@@ -39,6 +42,7 @@ use crate::node::member::MemberRuntime;
 use crate::pki::trust_store::{self, TrustStore};
 use crate::process::clock;
 use crate::process::fatal::FatalError;
+use crate::process::restart::{RestartOrder, RestartScope};
 use crate::process::tasks::CriticalTasks;
 use crate::startup::ports::{self, OperatorPort};
 use crate::startup::prepare::PreparedNode;
@@ -59,8 +63,7 @@ pub struct Daemon {
     stop_endpoint: CancellationToken,
     /// Fatal errors that stop the node.
     fatal: mpsc::Receiver<FatalError>,
-    /// True once a rollout restarts the node.
-    restart: watch::Receiver<bool>,
+    restart: RestartOrder,
     participant: Arc<Participant>,
     /// Keeps the state directory locked until all tasks of this node have ended.
     _lock: Arc<StateDir>,
@@ -83,13 +86,17 @@ impl Daemon {
     ) -> Result<ShutdownReason, FatalError> {
         let outcome = tokio::select! {
             () = signal => Ok(ShutdownReason::Requested),
-            Ok(_) = self.restart.wait_for(|ordered| *ordered) => Ok(ShutdownReason::Restart),
+            () = self.restart.wait() => Ok(ShutdownReason::Restart),
             Some(fatal) = self.fatal.recv() => Err(fatal),
             Some(ended) = self.tasks.next_exit() => Err(unexpected_exit(ended)),
             Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
         };
         info!("stopping");
-        if outcome.is_ok() {
+        let is_alone = matches!(outcome, Ok(ShutdownReason::Restart))
+            && self.restart.get() == Some(RestartScope::Musterd);
+        if is_alone && keeper::get().is_some() {
+            Box::pin(self.prepare_takeover()).await;
+        } else if outcome.is_ok() {
             Box::pin(shutdown::stop_pods(&self.participant)).await;
             if let Some(group) = self.participant.node.status.group() {
                 group.hand_over_before_stop().await;
@@ -116,9 +123,23 @@ impl Daemon {
         }
         outcome
     }
+
+    /// Moves what would suffer from the moment without a `musterd`.
+    async fn prepare_takeover(&self) {
+        if let Some(group) = self.participant.node.status.group() {
+            tokio::join!(leadership::hand_over_own(&group), group.hand_over_before_stop());
+        }
+        // An order to stop the units may have come meanwhile.
+        if self.restart.get() == Some(RestartScope::Musterd) {
+            info!("the units keep running");
+            keeper::leave_units();
+        }
+    }
 }
 
+/// A defect of `musterd` is no reason to stop its units.
 fn unexpected_exit((name, panicked): (&'static str, bool)) -> FatalError {
+    keeper::leave_units();
     if panicked { FatalError::TaskPanicked(name) } else { FatalError::TaskExited(name) }
 }
 
@@ -158,6 +179,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     let (rejections, rejection_receiver) = rejection_queue();
     tasks.spawn("audit", audit(rejection_receiver, status.reader(), stop.clone()));
     let node = local_node(&prepared, &endpoint, &trust_store, &status, log);
+    tasks.spawn("cluster-shutdown", cluster_shutdown::start(Arc::clone(&node), stop.clone()));
     let (participant, restart) = Participant::new(Arc::clone(&node));
     let participant = Arc::new(participant);
     let node_calls = Arc::new(NodeCalls::new(Arc::clone(&participant)));

@@ -3,6 +3,7 @@
 
 pub(crate) mod audit;
 mod audit_outcome;
+mod cluster_shutdown;
 pub(crate) mod config;
 mod context;
 pub(crate) mod etcd;

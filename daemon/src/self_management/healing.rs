@@ -20,6 +20,7 @@ use crate::config::{agreed, voters};
 use crate::controller::Controller;
 use crate::operations::Operations;
 use crate::operations::roles::CHECK_TIMEOUT;
+use crate::status::shutdown::SWITCH_ON_TIME;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -27,6 +28,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct HealingController {
     operations: Arc<Operations>,
     silences: BTreeMap<NodeId, Silence>,
+    /// All control-plane nodes have answered at once in this term.
+    has_seen_all: bool,
 }
 
 /// What this leader has seen of a silent node.
@@ -47,10 +50,15 @@ impl Controller for HealingController {
         let group = &self.operations.group;
         let state = group.state();
         let config = agreed::of_state(&state).map_err(anyhow::Error::msg)?;
-        let Some(grace_period) = config.healing_grace_period() else { return Ok(INTERVAL) };
+        let Some(configured) = config.healing_grace_period() else { return Ok(INTERVAL) };
         if group.recent_evidence().answering().is_superset(&state.control_plane_ids()) {
+            self.has_seen_all = true;
             return Ok(INTERVAL);
         }
+        // After a shutdown of the cluster, a silent machine may just not be switched on yet.
+        let may_be_late =
+            !self.has_seen_all && self.operations.node.status.cluster_shutdown().is_switching_on();
+        let grace_period = if may_be_late { configured.max(SWITCH_ON_TIME) } else { configured };
         let evidence = voters::observe(group).await.context("cannot probe the voters")?;
         let mut result = Ok(INTERVAL);
         for node in silent_voters(&state, &evidence) {
@@ -80,7 +88,7 @@ impl Controller for HealingController {
 
 impl HealingController {
     pub(crate) fn new(operations: Arc<Operations>) -> Self {
-        Self { operations, silences: BTreeMap::new() }
+        Self { operations, silences: BTreeMap::new(), has_seen_all: false }
     }
 
     async fn record(&self, node: NodeId, report: String) -> Result<()> {

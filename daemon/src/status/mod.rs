@@ -9,6 +9,7 @@ mod kubernetes;
 mod other_clusters;
 pub mod readiness;
 mod releases;
+pub mod shutdown;
 mod snapshots;
 mod telemetry;
 mod units;
@@ -40,6 +41,7 @@ pub use telemetry::{LogDestinationStatus, TelemetryStatus};
 pub use units::{PublishedUnit, UnitCertificate, UnitStatusWriter};
 
 use self::controllers::ControllerStatuses;
+use self::shutdown::ClusterShutdown;
 use crate::raft::RaftGroup;
 
 /// Status of this node.
@@ -87,6 +89,7 @@ pub struct NodeStatus {
     pub snapshots: Option<SnapshotStatus>,
     pub telemetry: TelemetryStatus,
     pub controllers: ControllerStatuses,
+    pub cluster_shutdown: ClusterShutdown,
 }
 
 impl NodeStatus {
@@ -157,6 +160,7 @@ impl StatusWriter {
             snapshots: None,
             telemetry: TelemetryStatus::default(),
             controllers: ControllerStatuses::default(),
+            cluster_shutdown: ClusterShutdown::default(),
         };
         Self { node: watch::Sender::new(node), addresses: watch::Sender::new(addresses) }
     }
@@ -312,6 +316,10 @@ pub struct StatusReader {
 }
 
 impl StatusReader {
+    pub(crate) fn cluster_shutdown(&self) -> ClusterShutdown {
+        self.get(|node| node.cluster_shutdown.clone())
+    }
+
     /// Returns true on a worker that knows its cluster to have at least this feature level.
     pub fn is_worker_at(&self, level: muster_types::FeatureLevel) -> bool {
         self.cluster_view().is_some_and(|view| view.feature_level >= u32::from(level))

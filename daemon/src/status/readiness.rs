@@ -63,6 +63,9 @@ pub fn waiting_for(inputs: &ReadinessInputs) -> Option<String> {
                 .to_owned(),
         );
     }
+    if node.cluster_shutdown.has_begun() {
+        return Some("its next boot: the cluster was told to shut down".to_owned());
+    }
     if node.log_damage.is_some() {
         return Some(format!("its replacement: its Raft log is damaged, so {DAMAGE_ADVICE}"));
     }

@@ -134,8 +134,13 @@ mod tests {
 
     use super::*;
 
-    const ROLES: [OperatorRole; 4] =
-        [OperatorRole::Admin, OperatorRole::Operator, OperatorRole::Reader, OperatorRole::Backup];
+    const ROLES: [OperatorRole; 5] = [
+        OperatorRole::Admin,
+        OperatorRole::Operator,
+        OperatorRole::Reader,
+        OperatorRole::Backup,
+        OperatorRole::Shutdown,
+    ];
 
     #[test]
     fn every_role_may_make_exactly_the_calls_that_the_contract_allows() {
@@ -144,6 +149,7 @@ mod tests {
             access::Role::Operator,
             access::Role::Reader,
             access::Role::Backup,
+            access::Role::Shutdown,
         ];
         for call in OperatorMethod::ALL {
             for (role, of_contract) in ROLES.into_iter().zip(roles) {
@@ -177,14 +183,34 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_role_for_a_ups_may_only_shut_down_and_needs_its_feature_level() {
+        let calls =
+            OperatorMethod::ALL.iter().filter(|call| allowed(OperatorRole::Shutdown, **call));
+        assert!(calls.eq(&[OperatorMethod::Version, OperatorMethod::ShutDownCluster]));
+        let add = crate::Command::PutOperator(crate::command::PutOperator {
+            public_key: crate::fixtures::operator_key(9),
+            name: "ups".to_owned(),
+            role: OperatorRole::Shutdown,
+            nodes: [].into(),
+            ttl: None,
+            replaces: None,
+            by: crate::fixtures::by(crate::fixtures::ADMIN),
+        });
+        let cluster = crate::tests::key_holders::cluster;
+        assert_eq!(cluster(6).refused(add.clone()).kind, RefusalKind::NotEnabled);
+        cluster(7).done(add);
+    }
+
     const GUIDE: &str = "../../docs/reference/roles.md";
     const REGENERATE: &str = "MUSTER_BLESS=1 cargo test --workspace --lib permissions";
 
     /// The table of calls, roles and scopes in the guide.
     fn table() -> String {
-        let mut text = "| call | admin | operator | reader | backup | limited to nodes |\n\
-                        |---|---|---|---|---|---|\n"
-            .to_owned();
+        let mut text =
+            "| call | admin | operator | reader | backup | shutdown | limited to nodes |\n\
+                        |---|---|---|---|---|---|---|\n"
+                .to_owned();
         for call in OperatorMethod::ALL {
             let marks = ROLES.map(|role| if allowed(role, *call) { "yes" } else { "" });
             let limited = match call.scope() {

@@ -54,7 +54,11 @@ pub(super) fn machine_type(text: &str) -> Result<Option<Role>, String> {
 pub(super) const OPERATOR_ROLES: &[&str] = &["admin", "operator", "reader", "backup"];
 
 pub(super) fn operator_role(text: &str) -> Result<OperatorRole, String> {
-    parse_one_of(text, OPERATOR_ROLES)
+    match parse_one_of(text, OPERATOR_ROLES)? {
+        // A founder of an older version could not read the cluster's first command.
+        OperatorRole::Shutdown => Err("this role is only given by `musterctl operator add`".into()),
+        role => Ok(role),
+    }
 }
 
 pub(super) fn node_name(text: &str) -> Result<NodeName, String> {

@@ -80,6 +80,7 @@ impl From<OperatorRole> for access::Role {
             OperatorRole::Operator => Self::Operator,
             OperatorRole::Reader => Self::Reader,
             OperatorRole::Backup => Self::Backup,
+            OperatorRole::Shutdown => Self::Shutdown,
         }
     }
 }
@@ -93,6 +94,7 @@ impl access::Role {
             Self::Operator => Some(OperatorRole::Operator),
             Self::Reader => Some(OperatorRole::Reader),
             Self::Backup => Some(OperatorRole::Backup),
+            Self::Shutdown => Some(OperatorRole::Shutdown),
         }
     }
 }
@@ -122,6 +124,7 @@ mod tests {
             OperatorRole::Operator,
             OperatorRole::Reader,
             OperatorRole::Backup,
+            OperatorRole::Shutdown,
         ] {
             assert_eq!(access::Role::from(role).word(), role.as_str());
             assert_eq!(access::Role::role_of(access::Role::from(role).into()), Some(role));

@@ -141,3 +141,7 @@ pub const MAX_WANTED_CHUNKS: usize = 64;
 
 /// Bytes of a manifest for Kubernetes in a file. The definitions of a large operator have about 5 MiB.
 pub const MAX_MANIFEST_FILE: usize = 16 << 20;
+
+/// The times that a shutdown of the whole cluster may be given.
+pub const SHUTDOWN_TIMES: std::ops::RangeInclusive<std::time::Duration> =
+    std::time::Duration::from_secs(30)..=std::time::Duration::from_hours(1);

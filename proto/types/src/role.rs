@@ -66,7 +66,8 @@ pub enum OperatorRole {
     Operator,
     Reader,
     Backup,
+    Shutdown,
 }
 
-string_enum!(OperatorRole: Admin = "admin", Operator = "operator", Reader = "reader", Backup = "backup";
-    "admin, operator, reader, backup");
+string_enum!(OperatorRole: Admin = "admin", Operator = "operator", Reader = "reader", Backup = "backup",
+    Shutdown = "shutdown"; "admin, operator, reader, backup, shutdown");

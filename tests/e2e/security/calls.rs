@@ -103,6 +103,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::KubernetesStatus, "components outdated", 1, &[1]),
     row(OperatorMethod::StartRollout, "reboot -n all --dry-run", 1, &[1]),
     row(OperatorMethod::StartPrivilegedRollout, "shutdown cp-1 --dry-run", 1, &[1]),
+    row(OperatorMethod::ShutDownCluster, "shutdown --cluster --dry-run", 1, &[1]),
     row(OperatorMethod::StartRollout, "rollback", 1, &[1]),
     row(OperatorMethod::StartPrivilegedRollout, "reset cp-1 --dry-run", 1, &[1]),
     row(OperatorMethod::StartPrivilegedRollout, "pki rotate machine --dry-run", 0, &[0]),

@@ -47,7 +47,7 @@ fn may(call: OperatorMethod, role: Role) -> bool {
     call.roles().contains(&role)
 }
 
-const CALLERS: [Caller; 8] = [
+const CALLERS: [Caller; 9] = [
     Caller {
         name: "an-admin",
         access: Some(&["--role", "admin"]),
@@ -82,6 +82,11 @@ const CALLERS: [Caller; 8] = [
         name: "of-others",
         access: Some(&["--role", "admin", "--nodes", "cp-2,role=worker"]),
         may: |call| call.scope() == Scope::Read,
+    },
+    Caller {
+        name: "a-ups",
+        access: Some(&["--role", "shutdown"]),
+        may: |call| may(call, Role::Shutdown),
     },
     Caller { name: "stranger", access: None, may: |_| false },
 ];

@@ -26,7 +26,7 @@ pub(crate) struct Add {
     /// Public key, as `musterctl operator keygen` prints it
     #[arg(long, value_name = "PUBLIC")]
     key: OperatorKey,
-    /// Calls that it may make: admin, operator, reader or backup
+    /// Calls that it may make: admin, operator, reader, backup or shutdown
     #[arg(long, value_name = "ROLE", add = candidates::words(ROLES))]
     role: OperatorRole,
     /// The only nodes that it may make calls about: names or role=ROLE. It cannot change the cluster then

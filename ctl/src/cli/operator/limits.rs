@@ -8,7 +8,7 @@ use muster_types::time::whole_millis;
 use crate::cli::parse;
 
 /// Roles of operators, as arguments name them.
-pub(super) const ROLES: &[&str] = &["admin", "operator", "reader", "backup"];
+pub(super) const ROLES: &[&str] = &["admin", "operator", "reader", "backup", "shutdown"];
 
 /// Nodes that an operator is limited to; empty for all.
 #[derive(Debug, Clone, PartialEq, Eq)]

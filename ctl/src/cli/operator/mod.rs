@@ -51,7 +51,7 @@ pub(crate) enum OperatorCommand {
 pub(crate) struct Change {
     #[arg(value_name = "NAME", value_parser = parse::operator, add = candidates::operators())]
     name: String,
-    /// New role: admin, operator, reader or backup
+    /// New role: admin, operator, reader, backup or shutdown
     #[arg(long, value_name = "ROLE", add = candidates::words(ROLES))]
     role: Option<OperatorRole>,
     /// The only nodes that it may make calls about: names or role=ROLE; `all` ends the limit

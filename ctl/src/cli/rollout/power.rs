@@ -3,6 +3,7 @@
 use clap::{Args, Parser, Subcommand};
 use muster_messages::operator::disruption::{Kind, Reboot, Reset, Shutdown};
 
+use super::cluster_shutdown::ClusterShutdown;
 use super::start::{DrainPolicy, Start};
 use crate::cli::confirm::confirm;
 use crate::cli::failure::{CommandError, CommandFailure, ExitCode};
@@ -17,11 +18,17 @@ pub(crate) enum PowerCommand {
         musterctl reboot worker-1 --watch\n  \
         musterctl reboot -n all --deadline 20m --drain-policy skip")]
     Reboot(Drained),
-    /// Drain a node and switch its machine off; it stays cordoned, and holds back other rollouts, until it is back
+    /// Drain a node and switch its machine off; it stays cordoned, and holds back other rollouts, until it is back. With --cluster, switch all machines off
     #[command(after_help = "Examples:\n  \
         musterctl shutdown worker-1 --watch\n  \
-        musterctl shutdown -n role=control-plane      each one once the one before is back")]
-    Shutdown(Drained),
+        musterctl shutdown -n role=control-plane      each one once the one before is back\n  \
+        musterctl shutdown --cluster --within 3m      all at once, as for a power cut")]
+    Shutdown {
+        #[command(flatten)]
+        all: ClusterShutdown,
+        #[command(flatten)]
+        drained: Drained,
+    },
     /// Drain a node, remove it and delete its state; after its reboot it joins as a new node, or on Muster OS waits for adoption
     #[command(after_help = "Examples:\n  \
         musterctl reset worker-1 --watch\n  \
@@ -56,6 +63,8 @@ enum SelectionError {
     Missing(&'static str),
     #[error("nodes are selected twice\ntry: either NAME or -n SELECTOR")]
     Twice,
+    #[error("--cluster switches all nodes off\ntry: either --cluster or -n SELECTOR")]
+    WithCluster,
 }
 
 impl CommandError for SelectionError {
@@ -82,7 +91,15 @@ impl PowerCommand {
     ) -> Result<(), CommandFailure> {
         let (command, kind, is_confirmed, drained) = match self {
             Self::Reboot(drained) => ("reboot", Kind::Reboot(Reboot::default()), true, drained),
-            Self::Shutdown(drained) => ("shutdown", Kind::Shutdown(Shutdown {}), true, drained),
+            Self::Shutdown { all, drained } if all.cluster => {
+                if api.has_target_node() {
+                    return Err(SelectionError::WithCluster.into());
+                }
+                return all.run(drained.start.dry_run, api, out).await;
+            }
+            Self::Shutdown { drained, .. } => {
+                ("shutdown", Kind::Shutdown(Shutdown {}), true, drained)
+            }
             Self::Reset { power_off, yes, drained } => {
                 ("reset", Kind::Reset(Reset { powers_off: power_off }), yes, drained)
             }

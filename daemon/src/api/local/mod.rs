@@ -17,6 +17,7 @@ mod node_file;
 mod probe;
 mod recovery;
 mod reply;
+mod shutdown;
 mod units;
 
 use std::sync::Arc;

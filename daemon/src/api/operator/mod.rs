@@ -46,6 +46,7 @@ mod retries;
 mod roles;
 mod rollouts;
 mod server;
+mod shutdown;
 mod standard;
 mod time;
 mod tokens;

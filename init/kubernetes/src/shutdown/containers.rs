@@ -12,15 +12,15 @@ use tracing::warn;
 use super::pre_stop;
 use crate::cri::{Container, ContainerClient};
 
-const POD_UID: &str = "io.kubernetes.pod.uid";
-const POD_NAME: &str = "io.kubernetes.pod.name";
+pub(super) const POD_UID: &str = "io.kubernetes.pod.uid";
+pub(super) const POD_NAME: &str = "io.kubernetes.pod.name";
 const NAME: &str = "io.kubernetes.container.name";
 const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 
 const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 
 /// Time between the signal and the kill, also after a hook that has used up the grace period.
-const MIN_GRACE: Duration = Duration::from_secs(2);
+pub(super) const MIN_GRACE: Duration = Duration::from_secs(2);
 
 /// Priority of `system-cluster-critical`.
 const CRITICAL: i64 = 2_000_000_000;
@@ -45,13 +45,13 @@ impl LateContainers {
 }
 
 /// Runs the container's hook, signals it, and kills it at the end of its grace period, or after `limit`. The hook calls none of
-/// the `lost` addresses.
+/// the `lost` addresses. Returns true if the container has ended.
 pub(super) async fn stop(
     client: &ContainerClient,
     container: &Container,
     limit: Duration,
     lost: &[IpAddr],
-) {
+) -> bool {
     let (pod, started) = (container.labels.get(POD_NAME), Instant::now());
     let seconds = container.annotations.get(GRACE).and_then(|seconds| seconds.parse().ok());
     let grace = seconds.map_or(DEFAULT_GRACE, Duration::from_secs).min(limit);
@@ -59,9 +59,8 @@ pub(super) async fn stop(
         warn!(pod, error = chain(&error), "a preStop hook has failed");
     }
     let left = grace.saturating_sub(started.elapsed()).max(MIN_GRACE);
-    if let Err(error) = client.stop(container, left).await {
-        warn!(pod, error = chain(&error), "cannot stop a container");
-    }
+    let stopped = client.stop(container, left).await;
+    stopped.inspect_err(|error| warn!(pod, error = chain(error), "cannot stop a container")).is_ok()
 }
 
 #[cfg(test)]

@@ -4,10 +4,12 @@
 //! (<https://github.com/kubernetes/kubernetes/issues/116965>), and it fails them for good. Here no pod is deleted or failed, so
 //! kubelet starts the containers again after the boot.
 
+mod cluster;
 mod containers;
 mod endpoints;
 mod pre_stop;
 mod stray;
+mod volumes;
 
 use std::time::Duration;
 
@@ -17,9 +19,11 @@ use muster_types::error::chain;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+pub use self::cluster::NodePods;
 use self::containers::LateContainers;
 use self::endpoints::Withdrawal;
 pub use self::stray::stop_stray_pods;
+pub use self::volumes::VolumeKind;
 use crate::cri::ContainerClient;
 use crate::runtime::ContainerRuntime;
 use crate::spec::SpecReceiver;
