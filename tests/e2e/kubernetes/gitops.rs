@@ -69,8 +69,11 @@ fn a_cluster_follows_its_object_before_and_after_a_standby_replaces_its_leader()
 
         let mut spec = spec_with_secret();
         spec["settings"]["machine"]["kubelet"] = json!({"extraConfig": {"maxPods": 150}});
+        spec["rollout"]["drainPolicy"] = "force".into();
         apply(&cluster, &kubectl, &muster_config(&spec))?;
         until_applied(&kubectl, 2)?;
+        kubectl
+            .until("get musterconfig cluster -o jsonpath={.spec.rollout.drainPolicy}", "force")?;
         kubectl.until("get nodes -o jsonpath={..capacity.pods}", "150 150 150 150")?;
         let labelled = format!(
             "get nodes -l node-role.kubernetes.io/control-plane --field-selector=metadata.name={STANDBY} -o name"
