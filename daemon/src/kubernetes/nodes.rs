@@ -71,6 +71,7 @@ pub(super) async fn run(
         drains.retain(|holder, why| why.is_none() && seen.2.values().any(|now| now == holder));
         // Without a leader this node's state may be old.
         if !draining(&group.state()).is_empty()
+            && !status.reader().cluster_shutdown().has_begun()
             && let Ok(state) = group.catch_up().await
         {
             let stays_off =

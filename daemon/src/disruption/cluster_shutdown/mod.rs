@@ -16,7 +16,7 @@ use muster_types::text::sanitize;
 use muster_units::units::UnitName;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -29,8 +29,11 @@ use crate::status::{LocalNode, NodeStatus};
 /// with them the storage. Later it would evict them.
 const FIRST_UNITS: [&str; 3] = [KUBELET, CONTROLLER_MANAGER, SCHEDULER];
 
-/// Longest wait for those units, for the API, and for Kubernetes' parts after a start of `musterd`.
+/// Longest wait for those units, and for the API.
 const MAX_WAIT: Duration = Duration::from_secs(10);
+
+/// Longest wait for Kubernetes' parts after a start of `musterd`. A worker without a control plane needs more than 10 s.
+const START_WAIT: Duration = Duration::from_secs(45);
 
 /// Time limit for the record. The shutdown goes on without it.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -132,9 +135,14 @@ impl Steps {
         let limit = || MAX_WAIT.min(self.schedule().time_for(0, since_boot()) / 5);
         let parts =
             |node: &NodeStatus| node.kubernetes.specs.clone().zip(node.kubernetes.runtime.clone());
-        self.until_status(MAX_WAIT.min(time_left(self.schedule(), 2)), |it| parts(it).is_some())
-            .await;
-        let (specs, runtime) = self.node.status.get(parts)?;
+        let patience = START_WAIT.min(time_left(self.schedule(), 2));
+        self.until_status(patience, |it| parts(it).is_some()).await;
+        let Some((specs, runtime)) = self.node.status.get(parts) else {
+            let problem = "Kubernetes has not started on it, so it cannot stop any pod that runs";
+            warn!(problem, "the shutdown is incomplete");
+            self.shutdown.0.send_modify(|state| state.problems.push(problem.to_owned()));
+            return None;
+        };
         let has_ended = |node: &NodeStatus| {
             node.units.get(&UnitName::new(KUBELET)).is_none_or(|unit| unit.status.pid.is_none())
         };
@@ -194,9 +202,13 @@ impl Steps {
         info!("the shutdown of the cluster calls the driver of this machine");
         let action = [driver_action(PowerAction::PowerOff)];
         let error = match HookProgram::driver(&self.node.paths.config_dir) {
-            // The machine's shutdown may end the driver.
-            Ok(driver) => (driver.run(&action, DRIVER_TIMEOUT).await.err())
-                .and_then(|error| (!error.is_interrupted).then(|| error.to_string())),
+            Ok(driver) => {
+                let begun = Instant::now();
+                let error = driver.run(&action, DRIVER_TIMEOUT).await.err();
+                // The machine's shutdown may end the driver.
+                let has_hung = begun.elapsed() >= DRIVER_TIMEOUT;
+                error.filter(|error| has_hung || !error.is_interrupted).map(|it| it.to_string())
+            }
             Err(missing) => Some(missing),
         };
         if let Some(error) = &error {

@@ -48,9 +48,9 @@ impl Operations {
                 self.order_shutdown(&caller, node, order, limit)
             };
             let results = self.call_nodes(&caller, orders.keys().copied().collect(), call).await;
-            let results = results.into_iter().map(|(node, result)| {
-                (node, result.map_err(|status| self.call_failure(&node, &status)))
-            });
+            let results = results
+                .into_iter()
+                .map(|(node, result)| (node, result.map_err(|status| call_failure(&status))));
             progress.observe(results, begun.elapsed());
             let reply = ShutDownClusterReply { nodes: progress.reports() };
             replies.send_if_modified(|last| std::mem::replace(last, reply.clone()) != reply);
@@ -74,13 +74,11 @@ impl Operations {
             self.call_node_within(caller, node, method, &order, limit).await?;
         reply.nodes.into_iter().next().ok_or_else(|| Status::internal("empty reply"))
     }
+}
 
-    fn call_failure(&self, node: &NodeId, status: &Status) -> CallFailure {
-        let has_refused = !status.metadata().contains_key(SILENT_NODE_METADATA)
-            && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied);
-        CallFailure {
-            message: status.message().to_owned(),
-            is_hopeless: has_refused || self.is_down(node),
-        }
-    }
+/// Only a refusal is final. Gossip also has a node as down whose `musterd` restarts, while its pods go on writing.
+fn call_failure(status: &Status) -> CallFailure {
+    let has_refused = !status.metadata().contains_key(SILENT_NODE_METADATA)
+        && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied);
+    CallFailure { message: status.message().to_owned(), is_hopeless: has_refused }
 }

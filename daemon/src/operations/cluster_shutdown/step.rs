@@ -74,7 +74,7 @@ impl Progress {
                 }
                 Err(failure) => {
                     let is_going = self.step == ShutdownStep::PowerOff && it.has_stopped_pods();
-                    // Gossip also loses a node whose `musterd` restarts, and that one goes on with its steps.
+                    // A node that has the order goes on with its steps.
                     let is_lost = failure.is_hopeless && !it.report.is_reached;
                     it.is_awaited = !is_going && !is_lost && now < it.last_heard + PATIENCE;
                     it.report.call_error = failure.message;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_holds_nobody_back_and_gets_the_order_if_it_returns() {
+    fn a_node_that_refuses_holds_nobody_back_and_gets_the_order_if_it_returns() {
         let it = &mut progress();
         assert_eq!(round(it, 0, [Ok(FileVolumes), Ok(FileVolumes), LOST]), [BlockVolumes; 3]);
         let late = [BlockVolumes, BlockVolumes, Unspecified].map(Ok);

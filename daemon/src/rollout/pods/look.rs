@@ -78,7 +78,7 @@ impl<'a> Look<'a> {
     ) -> Result<Vec<String>, ApiError> {
         let present = self.pods_of(node).await?;
         let mut missing = Vec::new();
-        for pod in &noted.pods {
+        for pod in noted.pods.iter().filter(|pod| !step::has_completed(&present, pod)) {
             let successors: Vec<_> =
                 present.iter().filter(|it| step::is_successor(it, pod)).collect();
             let problem = if successors.is_empty() {

@@ -196,10 +196,16 @@ pub(super) fn returning(state: &ClusterState) -> Vec<NodeId> {
 /// a slow API delays no order. Runs until it is dropped, or the group has ended.
 pub(super) async fn run(group: RaftGroup, status: StatusReader) {
     let (mut changes, mut reader) = (group.watch_state(), PodReader::new(&status));
+    let (shutdown, started) = (status.cluster_shutdown(), Instant::now());
     while changes.wait_for(|state| !returning(state).is_empty()).await.is_ok() {
         let state = group.state();
-        if let Some(rollout) = state.rollout().filter(|_| group.is_leader()) {
-            advance(&group, &mut reader, &state, rollout).await;
+        if let Some(rollout) =
+            state.rollout().filter(|_| group.is_leader() && !shutdown.has_begun())
+        {
+            // The time for which the whole cluster was off does not count.
+            let has_time = shutdown.is_switching_on()
+                && started.elapsed() < rollout.options.deadline.as_duration();
+            advance(&group, &mut reader, (&state, rollout), has_time).await;
         }
         let seen = returning(&state);
         let has_new =
@@ -208,16 +214,20 @@ pub(super) async fn run(group: RaftGroup, status: StatusReader) {
     }
 }
 
+/// `has_time`: no pod is late yet, whatever the clock says.
 async fn advance(
     group: &RaftGroup,
     reader: &mut PodReader,
-    state: &ClusterState,
-    rollout: &Rollout,
+    (state, rollout): (&ClusterState, &Rollout),
+    has_time: bool,
 ) {
     let nodes: Vec<_> = rollout.returning().collect();
     for (node, noted) in nodes {
         let (name, now) = (view::name(state, &node.node), group.deadline_time());
         let missing = reader.missing(state, (&name, noted), now).await;
+        if has_time && !missing.is_empty() {
+            continue;
+        }
         let Some(step) = rollout.next_pods_step((node, &name), &missing, now) else { continue };
         let (id, pods) = (rollout.id.0, short_list(&missing));
         match step {

@@ -164,6 +164,13 @@ pub(super) fn is_successor(pod: &Pod, noted: &NotedPod) -> bool {
         && workload(pod) == noted.workload
 }
 
+/// Returns true for the pod of a Job that has done its work. The Job's later pods do not replace it.
+pub(super) fn has_completed(present: &[Pod], noted: &NotedPod) -> bool {
+    let is_it = |pod: &&Pod| pod.metadata.name == noted.name && workload(pod) == noted.workload;
+    noted.workload.kind == "Job"
+        && present.iter().find(is_it).is_some_and(|pod| pod.status.phase == "Succeeded")
+}
+
 /// Returns true if `pod` may replace the noted one, for a controller whose rules are unknown.
 pub(super) fn may_replace(pod: &Pod, noted: &NotedPod, noted_at: UnixMillis) -> bool {
     // The API's times have whole seconds.
