@@ -91,6 +91,7 @@ tests promises shared 'lab newer_etcd last_release' 'a selection: one cluster, o
   "$(e2e group exactly_once::)" \
   "$(e2e group roles::a_standby_)" \
   "$(e2e group released::)" \
+  "$(e2e group takeover::)" \
   "$(e2e operating lists::)" \
   "$(e2e disk old_states::)"
 tests formation shared 'lab last_release' 'bootstrap and joins, with a fault at each step' "$(e2e formation)"

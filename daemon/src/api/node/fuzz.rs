@@ -129,5 +129,5 @@ fn disrupted(disrupt: DisruptRequest) {
     let order = DisruptRequest { release: Vec::new(), action: None, by_updater: false, ..disrupt };
     let is_own = order.instance == disruptions.instance;
     disruptions.disrupt(&Order::from(&order), &status, &UnitOrders::default(), true).now_or_never();
-    assert!(!*restart.borrow() || is_own, "another instance was restarted");
+    assert!(restart.get().is_none() || is_own, "another instance was restarted");
 }
