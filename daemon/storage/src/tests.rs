@@ -238,14 +238,14 @@ async fn writes_that_wait_together_share_a_commit() {
         vec![StoreChange::Put { table: StoreTable::Meta, key, value: vec![7; 100] }]
     };
     // The writes arrive while the first commit waits, however fast the disk is.
-    let mut writes: Vec<_> = (0..32).map(|n| Box::pin(writer.write(put(n)))).collect();
+    let mut pending: Vec<_> = (0..32).map(|n| Box::pin(writer.write(put(n)))).collect();
     {
         let _busy = writer.committing.lock().unwrap();
-        for write in &mut writes {
+        for write in &mut pending {
             assert!(futures::FutureExt::now_or_never(write).is_none());
         }
     }
-    futures::future::try_join_all(writes).await.unwrap();
+    futures::future::try_join_all(pending).await.unwrap();
     let sequence = writer.get(StoreTable::Meta, b"sequence").unwrap().unwrap();
     let commits = u64::from_be_bytes(sequence.try_into().unwrap());
     assert!(commits <= 2, "{commits} commits for 32 writes");
