@@ -1,7 +1,7 @@
 //! Kubernetes and its clients do not notice an upgrade, a restart or a crash of `musterd`.
 
 use anyhow::{Context as _, Result, ensure};
-use muster_tests::floating::{FLOATING_V4, has_address};
+use muster_tests::floating::{FLOATING_V4, has_address, until_held};
 use muster_tests::releases::{import_script, start_with_slots};
 use muster_tests::steady_clients::SteadyClients;
 use muster_tests::takeover::{self, all_units, crash};
@@ -61,8 +61,10 @@ fn the_only_node_restarts_musterd_without_an_outage_and_a_stop_ends_its_units() 
         let floating = format!("--floating-address={FLOATING_V4}");
         let plan = ClusterPlan::of(1).kubernetes();
         let mut cluster = LabCluster::plan_with(lab, &plan, &[&floating])?;
-        start_with_slots(&mut cluster)?;
+        cluster.node_mut("cp-1").is_under_init = true;
+        cluster.start_all()?;
         until_ready(&cluster)?;
+        until_held(&cluster, FLOATING_V4, None)?;
         let clients = SteadyClients::deploy(&cluster, 1)?;
         cluster.until_healthy()?;
         let host = cluster.node("cp-1").host.clone();
