@@ -64,8 +64,8 @@ fn the_only_node_restarts_musterd_without_an_outage_and_a_stop_ends_its_units() 
         cluster.node_mut("cp-1").is_under_init = true;
         cluster.start_all()?;
         until_ready(&cluster)?;
-        until_held(&cluster, FLOATING_V4, None)?;
         let clients = SteadyClients::deploy(&cluster, 1)?;
+        until_held(&cluster, FLOATING_V4, None)?;
         cluster.until_healthy()?;
         let host = cluster.node("cp-1").host.clone();
         let (before, readiness) = (all_units(&cluster)?, clients.kubectl(READINESS)?);
