@@ -129,12 +129,6 @@ impl AddressHolder {
         );
         self.status.set_floating_conflict(self.address, None);
         if failure.is_none() && planned == Some(ReleaseCause::Takeover) {
-            if let Err(error) = blocking(move || floating.leave_assigned()).await {
-                warn!(
-                    error = chain(&error),
-                    "the floating address is silent until musterd is back"
-                );
-            }
             return lease.abandon();
         }
         match blocking(move || floating.remove()).await {
@@ -167,7 +161,8 @@ impl AddressHolder {
         loop {
             let next = Instant::now() + RENEW_INTERVAL;
             if let Some(valid_until) = granted {
-                match blocking(move || assign(floating, valid_until, count)).await {
+                let is_only = self.is_only_server();
+                match blocking(move || assign(floating, valid_until, count, is_only)).await {
                     Ok(false) => {}
                     Ok(true) => {
                         (assigned_at, count) = (Instant::now(), count + 1);
@@ -251,7 +246,11 @@ impl AddressHolder {
     }
 
     fn stays(&self) -> bool {
-        muster_boot::keeper::is_leaving() && self.group.state().control_plane_ids().len() == 1
+        muster_boot::keeper::is_leaving() && self.is_only_server()
+    }
+
+    fn is_only_server(&self) -> bool {
+        self.group.state().control_plane_ids().len() == 1
     }
 
     async fn locate(&self) -> Result<FloatingAddress, String> {
@@ -290,12 +289,18 @@ const fn is_announced(count: u64) -> bool {
     count <= 2 || count == 4 || count == 8 || count.is_multiple_of(ANNOUNCE_EVERY)
 }
 
-/// Returns false if the lease was too old for it. Blocks.
-fn assign(floating: FloatingAddress, valid_until: Instant, count: u64) -> io::Result<bool> {
+/// Returns false if the lease was too old for it. `is_only`: no other node could take the address, so it may outlast a
+/// restart or a crash of `musterd`. Blocks.
+fn assign(
+    floating: FloatingAddress,
+    valid_until: Instant,
+    count: u64,
+    is_only: bool,
+) -> io::Result<bool> {
     if Instant::now() >= valid_until {
         return Ok(false);
     }
-    floating.assign()?;
+    if is_only { floating.leave_assigned() } else { floating.assign() }?;
     if Instant::now() >= valid_until {
         // This process has stalled, and the address could outlive its lease.
         return floating.remove().map(|()| false);
