@@ -149,6 +149,10 @@ fn released_parts(value: &Value) -> Vec<String> {
     items.iter().map(|item| name(item).unwrap_or_else(|| item.to_string())).collect()
 }
 
+/// A role that came after 0.2.0, as a list prints it. No operator of that release has it, so its calls are statements of
+/// their own. A further call for any older role still changes a released line.
+const LATER_ROLE: &str = ",ROLE_SHUTDOWN";
+
 /// The options that our files define, such as the roles that may make a call.
 fn add_call_options(lines: &mut BTreeSet<String>, pool: &DescriptorPool) {
     for service in pool.services().filter(|service| service.full_name().starts_with("muster.")) {
@@ -156,8 +160,11 @@ fn add_call_options(lines: &mut BTreeSet<String>, pool: &DescriptorPool) {
             for (option, value) in call.options().extensions() {
                 let (service, call) = (service.full_name(), call.name());
                 for value in released_parts(value) {
-                    lines
-                        .insert(format!("option {service}/{call} {}: {value}", option.full_name()));
+                    let subject = format!("option {service}/{call} {}", option.full_name());
+                    if value.contains(LATER_ROLE) {
+                        lines.insert(format!("{subject}: also {}", &LATER_ROLE[1..]));
+                    }
+                    lines.insert(format!("{subject}: {}", value.replace(LATER_ROLE, "")));
                 }
             }
         }
