@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT, Subnet};
+use muster_types::{DEFAULT_PORT, ETCD_CLIENT_PORT, ETCD_PEER_PORT, Role, Subnet};
 
 /// Range of X to search: far from 127.0.0.0/16, where distributions put their resolvers.
 const FIRST: u8 = 64;
@@ -15,6 +15,9 @@ const LAST: u8 = 127;
 
 /// Offset of the workers' addresses within a block. Control-plane nodes start at 1.
 const WORKERS: u8 = 100;
+
+/// Most control-plane nodes that `cluster create` makes.
+const CONTROL_PLANES: u8 = 7;
 
 /// The caller's address within a private block, above those of the workers.
 const CALLER: u8 = 254;
@@ -75,7 +78,7 @@ impl AddressBlock {
         let [a, b, _] = block.0;
         let is_ours = a == 127 && (FIRST..=LAST).contains(&b) || PRIVATE.contains(&[a, b]);
         let is_node = |address: &IpAddr| {
-            (1..=7).any(|number| block.control_plane(number) == *address)
+            (1..=CONTROL_PLANES).any(|number| block.control_plane(number) == *address)
                 || (1..=WORKERS).any(|number| block.worker(number) == *address)
         };
         (is_ours && addresses.iter().all(is_node)).then_some(block)
@@ -98,6 +101,14 @@ impl AddressBlock {
     /// Address of the n-th worker, from 1.
     pub(crate) fn worker(self, number: u8) -> IpAddr {
         self.host(WORKERS.saturating_add(number))
+    }
+
+    /// Returns the addresses for nodes of this role, in the order of the nodes' numbers.
+    pub(super) fn of_role(self, role: Role) -> Vec<IpAddr> {
+        match role {
+            Role::ControlPlane => (1..=CONTROL_PLANES).map(|n| self.control_plane(n)).collect(),
+            Role::Worker => (1..=WORKERS).map(|n| self.worker(n)).collect(),
+        }
     }
 
     /// Address of the real machine in a private block.

@@ -3,6 +3,7 @@
 
 use std::env;
 use std::fs::{self, File};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -63,6 +64,14 @@ impl Bridge {
     pub(super) fn connect(&self, block: AddressBlock) -> Result<(), MachineError> {
         let (link, address) = (block.link_name(), block.caller().to_string());
         network("create the network", &["connect", &self.id(), &link, &address]).map(drop)
+    }
+
+    /// Lets no packet pass between the bridge and the node with this address, until the node's next start.
+    pub(super) fn unplug(&self, address: IpAddr) -> Result<(), MachineError> {
+        if self.is_alive() {
+            network("disconnect the node", &["unplug", &self.id(), &address.to_string()])?;
+        }
+        Ok(())
     }
 
     /// Removes the caller's link and the bridge.

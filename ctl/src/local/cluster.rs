@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use muster_types::NodeName;
+use muster_types::{NodeName, Role};
 
 use super::log::last_log_line;
 use super::program::NodePrograms;
@@ -122,6 +122,64 @@ impl LocalCluster {
             }
             Provider::Docker(docker) => Ok(docker.stop(names)?),
         }
+    }
+
+    /// Ends a node without a shutdown. Returns false if it was not running.
+    pub(crate) async fn cut_power(
+        &self,
+        node: &LocalClusterNode,
+    ) -> Result<bool, ClusterRecordError> {
+        let is_running = self.running()?.0.contains(&node.name);
+        match self.record.provider() {
+            Provider::Process | Provider::Qemu(_) => self.record.cut_power(node).await?,
+            Provider::Docker(docker) if is_running => docker.cut_power(&node.name)?,
+            Provider::Docker(_) => {}
+        }
+        Ok(is_running)
+    }
+
+    /// Returns true if the nodes have loopback addresses, at which this machine answers also while a node is off.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        self.record.nodes.iter().any(|node| node.address.is_loopback())
+    }
+
+    /// Fails if the provider cannot make an empty machine. `action` completes "cannot … a virtual machine".
+    pub(crate) fn check_new_disk(&self, action: &'static str) -> Result<(), ClusterRecordError> {
+        match self.record.provider() {
+            Provider::Process | Provider::Docker(_) => Ok(()),
+            Provider::Qemu(_) => Err(ClusterRecordError::NoImage(action)),
+        }
+    }
+
+    /// Cuts the power of a node, and leaves it as it was before its first start. Can be repeated.
+    pub(crate) async fn wipe(&self, node: &LocalClusterNode) -> Result<(), ClusterRecordError> {
+        self.check_new_disk("wipe")?;
+        self.cut_power(node).await?;
+        let Provider::Docker(docker) = self.record.provider() else {
+            return self.record.erase(&self.directory, node);
+        };
+        docker.remove_container(&node.name)?;
+        Ok(docker.create_container(&node.name, node.address, &self.directory.join("node.yaml"))?)
+    }
+
+    /// Adds an empty machine that does not run yet, and returns its index in the record. `taken`: the names of the
+    /// cluster's members.
+    pub(crate) fn add_node(
+        &mut self,
+        role: Role,
+        taken: &[String],
+    ) -> Result<usize, ClusterRecordError> {
+        self.check_new_disk("add")?;
+        let node = self.record.plan_node(&self.directory, role, taken)?;
+        self.record.nodes.push(node.clone());
+        // First, so that `destroy` knows the node's directory even if this program is killed.
+        self.record.write(&self.directory)?;
+        if let Provider::Docker(docker) = self.record.provider() {
+            docker.create_container(&node.name, node.address, &self.directory.join("node.yaml"))?;
+        } else {
+            files::create_private_directory(&node.directory(&self.directory))?;
+        }
+        Ok(self.record.nodes.len() - 1)
     }
 
     /// Ends the nodes for good, and removes what they have outside of the directory. Returns how many were running.

@@ -40,6 +40,11 @@ case $1 in
     mount -t sysfs sysfs /sys
     exec "${@:4}"
     ;;
+  # unplug BRIDGE ADDRESS: takes that node off the bridge, until its next start.
+  unplug)
+    bridge=$2 link=node${3##*.}
+    ! in_bridge link show "$link" &>/dev/null || in_bridge link set "$link" down
+    ;;
   # vm BRIDGE TAP DIRECTORY COMMAND...: runs QEMU in the bridge's namespace, where it has a tap device.
   vm)
     bridge=$2

@@ -25,6 +25,9 @@ pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// Time for the kernel to end a process after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The same for all processes of a node. The last one of a machine also unmounts its file systems.
+const KILL_ALL_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Error of starting or stopping a process.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProcessError {
@@ -34,8 +37,8 @@ pub(crate) enum ProcessError {
     Identify { pid: u32, source: io::Error },
     #[error("cannot stop process {pid}")]
     Stop { pid: u32, source: io::Error },
-    #[error("process {pid} did not exit within {} s of SIGKILL", KILL_TIMEOUT.as_secs())]
-    DidNotExit { pid: u32 },
+    #[error("process {pid} did not exit within {} s of SIGKILL", limit.as_secs())]
+    DidNotExit { pid: u32, limit: Duration },
 }
 
 /// Permanent identity of one process.
@@ -92,14 +95,23 @@ impl ProcessIdentity {
         self.open().is_some()
     }
 
-    /// Returns the children of a running process that has one thread.
+    /// Returns the children of a running process.
     pub(super) fn children(&self) -> Vec<Self> {
-        let listed = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid));
-        let listed = listed.unwrap_or_default();
-        let children = listed.split_whitespace().filter_map(|pid| Self::of(pid.parse().ok()?).ok());
-        let children = children.collect();
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten();
+        let listed: Vec<_> = threads
+            .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok())
+            .collect();
+        let pids = listed.iter().flat_map(|line| line.split_whitespace());
+        let children = pids.filter_map(|pid| Self::of(pid.parse().ok()?).ok()).collect();
         // Last: only then were they this process's.
         if self.is_alive() { children } else { Vec::new() }
+    }
+
+    /// Returns this process and its descendants, each parent before its children.
+    pub(super) fn with_descendants(&self) -> Vec<Self> {
+        let mut all = vec![self.clone()];
+        all.extend(self.children().iter().flat_map(Self::with_descendants));
+        all
     }
 
     /// Sends SIGKILL, and does not wait. [`Self::stop`] reports a process that remains.
@@ -125,8 +137,30 @@ impl ProcessIdentity {
                 return Ok(true);
             }
         }
-        Err(ProcessError::DidNotExit { pid: self.pid })
+        Err(ProcessError::DidNotExit { pid: self.pid, limit: KILL_TIMEOUT })
     }
+}
+
+/// Sends SIGKILL to these processes in their order, and waits until all of their threads have ended.
+pub(super) async fn kill_all(processes: &[ProcessIdentity]) -> Result<(), ProcessError> {
+    let failed = |pid, source| ProcessError::Stop { pid, source };
+    // All before the first signal: a process that is ending cannot be opened, but may still hold its files.
+    let opened: Vec<_> =
+        processes.iter().filter_map(|process| Some((process.pid, process.open()?))).collect();
+    for (pid, pidfd) in &opened {
+        match pidfd_send_signal(pidfd, Signal::KILL) {
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(error) => return Err(failed(*pid, error.into())),
+        }
+    }
+    for (pid, pidfd) in opened {
+        let ended = spawn_blocking(move || exits_within(&pidfd, KILL_ALL_TIMEOUT)).await;
+        let ended = ended.map_err(|error| failed(pid, io::Error::other(error)))?;
+        if !ended.map_err(|error| failed(pid, error.into()))? {
+            return Err(ProcessError::DidNotExit { pid, limit: KILL_ALL_TIMEOUT });
+        }
+    }
+    Ok(())
 }
 
 /// Waits until a process exits: its pidfd becomes readable then (`pidfd_open(2)`).

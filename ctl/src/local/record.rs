@@ -16,7 +16,7 @@ use super::addresses::AddressBlock;
 use super::bridge::{Bridge, MachineError};
 use super::docker::{DockerError, DockerRecord};
 use super::machines::{LocalMachinesRecord, STATE_DIR, remove_cgroups};
-use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity, processes_with_open};
+use super::process::{GRACE_PERIOD, ProcessError, ProcessIdentity, kill_all, processes_with_open};
 use super::program::{MusterdNotFound, NodePrograms};
 use super::qemu::{QemuRecord, VirtualMachine};
 use crate::context::{BACKUP_KEY, RECOVERY_KEY};
@@ -63,6 +63,16 @@ pub(crate) enum ClusterRecordError {
         processes(pids)
     )]
     InUse { state: PathBuf, pids: Vec<u32> },
+    #[error(
+        "the cluster has no address left for a {0} node\n\
+         try: use one of its machines again, with `musterctl cluster wipe`"
+    )]
+    Full(Role),
+    #[error(
+        "cannot {0} a virtual machine: the cluster keeps no copy of its image\n\
+         try: a cluster of another --provider, or `musterctl reset` to empty a node of Muster OS"
+    )]
+    NoImage(&'static str),
     #[error("inspect {}", path.display())]
     Inspect { path: PathBuf, source: std::io::Error },
     #[error("cannot remove {}", path.display())]
@@ -279,6 +289,30 @@ impl ClusterRecord {
         Ok(files::replace(&Self::path(directory), text.as_bytes())?)
     }
 
+    /// Returns one more node, named like the others. `taken`: the names of the cluster's members.
+    pub(super) fn plan_node(
+        &self,
+        directory: &Path,
+        role: Role,
+        taken: &[String],
+    ) -> Result<LocalClusterNode, ClusterRecordError> {
+        let mut addresses = self.address_block(directory)?.of_role(role).into_iter();
+        let address = addresses.find(|free| self.nodes.iter().all(|node| node.address != *free));
+        let address = address.ok_or(ClusterRecordError::Full(role))?;
+        let names = self.nodes.iter().map(|node| node.name.as_str());
+        let prefix = match role {
+            _ if names.clone().all(|name| name.starts_with("node-")) => "node",
+            Role::ControlPlane => "cp",
+            Role::Worker => "worker",
+        };
+        let used: Vec<_> = names.chain(taken.iter().map(String::as_str)).collect();
+        let mut candidates = (1..=used.len() + 1).map(|number| format!("{prefix}-{number}"));
+        let name = candidates.find(|name| !used.contains(&name.as_str()));
+        let name = name.expect("there are more candidates than used names");
+        let name = name.parse().expect("a prefix and a number are a node name");
+        Ok(LocalClusterNode { name, role, address, process: None })
+    }
+
     fn processes(&self) -> Vec<ProcessIdentity> {
         self.nodes.iter().filter_map(|node| node.process.clone()).collect()
     }
@@ -345,6 +379,28 @@ impl ClusterRecord {
         self.stop_nodes(self.processes()).await.map(|()| running)
     }
 
+    /// Kills all processes of a node, and ends the network with the last node.
+    pub(super) async fn cut_power(&self, node: &LocalClusterNode) -> Result<(), MachineError> {
+        let Some(process) = &node.process else { return Ok(()) };
+        let processes = process.with_descendants();
+        // First: the kernel would close the connections of the dead processes, and go on answering for a while.
+        if let Some(machines) = &self.kubernetes {
+            machines.bridge.unplug(node.address)?;
+        }
+        kill_all(&processes).await?;
+        self.stop_nodes(vec![process.clone()]).await
+    }
+
+    /// Removes the state of a node that does not run. Its log stays.
+    pub(super) fn erase(
+        &self,
+        directory: &Path,
+        node: &LocalClusterNode,
+    ) -> Result<(), ClusterRecordError> {
+        check_not_in_use(self.locked_by(node, directory))?;
+        remove_tree(node.state(directory))
+    }
+
     /// Ends the processes of these nodes concurrently, and the network with the last one.
     async fn stop_nodes(&self, nodes: Vec<ProcessIdentity>) -> Result<(), MachineError> {
         if self.kubernetes.is_some() {
@@ -404,24 +460,27 @@ impl ClusterRecord {
     /// Removes the directory with everything that the cluster created. If it holds anything else,
     /// fails before removing anything.
     pub(crate) fn remove(&self, directory: &Path) -> Result<(), ClusterRecordError> {
-        let failed =
-            |path: &Path, source| ClusterRecordError::Remove { path: path.to_owned(), source };
         self.check_removable(directory)?;
         for node in &self.nodes {
-            let path = node.directory(directory);
-            match fs::remove_dir_all(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(failed(&path, error));
-                }
-                Ok(()) | Err(_) => {}
-            }
+            remove_tree(node.directory(directory))?;
         }
         files::remove(&LocalMachinesRecord::script(directory))?;
         files::remove(&directory.join("node.yaml"))?;
         files::remove(&directory.join(RECOVERY_KEY))?;
         files::remove(&directory.join(BACKUP_KEY))?;
         files::remove(&Self::path(directory))?;
-        fs::remove_dir(directory).map_err(|e| failed(directory, e))
+        fs::remove_dir(directory)
+            .map_err(|source| ClusterRecordError::Remove { path: directory.to_owned(), source })
+    }
+}
+
+/// Removes a directory with all that it holds, if it exists.
+fn remove_tree(path: PathBuf) -> Result<(), ClusterRecordError> {
+    match fs::remove_dir_all(&path) {
+        Err(source) if source.kind() != ErrorKind::NotFound => {
+            Err(ClusterRecordError::Remove { path, source })
+        }
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 
@@ -536,6 +595,29 @@ mod tests {
         fs::write(&path, text.replace(&format!("format: {}", record.format), "format: 5")).unwrap();
         let error = ClusterRecord::read(dir.path()).unwrap_err();
         assert!(matches!(error, ClusterRecordError::Newer { .. }), "{error}");
+    }
+
+    #[test]
+    fn an_added_node_gets_a_free_name_and_a_free_address() {
+        let add = |record: &mut ClusterRecord, role, taken: &[String]| {
+            let node = record.plan_node(Path::new("/c"), role, taken)?;
+            record.nodes.push(node.clone());
+            Ok::<_, ClusterRecordError>(format!("{} {}", node.name, node.address))
+        };
+        let mut named = record();
+        assert_eq!(add(&mut named, Role::Worker, &[]).unwrap(), "worker-1 127.64.0.101");
+        let member = ["worker-2".to_owned()];
+        assert_eq!(add(&mut named, Role::Worker, &member).unwrap(), "worker-3 127.64.0.102");
+        for number in 2..=7 {
+            let expected = format!("cp-{number} 127.64.0.{number}");
+            assert_eq!(add(&mut named, Role::ControlPlane, &[]).unwrap(), expected);
+        }
+        let error = add(&mut named, Role::ControlPlane, &[]).unwrap_err();
+        assert!(matches!(error, ClusterRecordError::Full(Role::ControlPlane)), "{error}");
+
+        let mut identical = record();
+        identical.nodes[0].name = "node-1".parse().unwrap();
+        assert_eq!(add(&mut identical, Role::Worker, &[]).unwrap(), "node-2 127.64.0.101");
     }
 
     #[test]

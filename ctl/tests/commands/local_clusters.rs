@@ -18,7 +18,12 @@ fn running(user: &TestUser) -> usize {
 
 /// Runs `cluster create` until it has started both nodes, which never become healthy.
 fn creating(user: &TestUser) -> Child {
-    let musterd = user.fake_musterd("exec sleep 300");
+    creating_with(user, "exec sleep 300")
+}
+
+/// The same with this script in place of `musterd`.
+fn creating_with(user: &TestUser, script: &str) -> Child {
+    let musterd = user.fake_musterd(script);
     let mut create = user.command(&["cluster", "create", "--dir", "c", "--control-planes", "1"]);
     create.env("MUSTERD", musterd).stdout(Stdio::piped()).stderr(Stdio::piped());
     let create = create.spawn().unwrap();
@@ -77,6 +82,82 @@ fn a_local_cluster_is_stopped_and_started_by_its_name() {
     assert_eq!(running(&user), 0);
     let output = user.run_with(&environment, &["cluster", "start", "other"]);
     assert!(output.failure(1).contains("there is no local cluster other"), "{output:?}");
+    assert_eq!(user.run(&["cluster", "destroy"]).code, 0);
+}
+
+/// Leaves the two nodes running, without a command that watches them.
+fn leave_running(user: &TestUser, script: &str) {
+    let mut create = creating_with(user, script);
+    create.kill().unwrap();
+    create.wait().unwrap();
+}
+
+#[test]
+fn a_power_cut_ends_one_node_with_its_children_and_without_a_shutdown() {
+    let user = TestUser::new();
+    // The child holds a lock that is named after its node, and would outlive its parent.
+    let script = "trap 'touch shut-down' TERM\n\
+                  flock \"$4.lock\" sh -c \"touch $4.ready; exec sleep 60\" &\n\
+                  wait";
+    leave_running(&user, script);
+    let begun = Instant::now();
+    while !user.path("worker-1.ready").exists() || !user.path("cp-1.ready").exists() {
+        assert!(begun.elapsed() < Duration::from_secs(30), "no children");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let is_held = |name: &str| std::fs::File::open(user.path(name)).unwrap().try_lock().is_err();
+    let cut = |node: &str| user.run(&["cluster", "power-cut", node, "-o", "json"]);
+
+    let unknown = cut("worker-2");
+    assert!(unknown.failure(1).contains("available: cp-1, worker-1"), "{unknown:?}");
+    assert_eq!(cut("worker-1").json()["wasRunning"], true);
+    assert!(!is_held("worker-1.lock") && is_held("cp-1.lock"));
+    assert_eq!(cut("worker-1").json()["wasRunning"], false);
+    assert_eq!(running(&user), 1);
+    assert_eq!(cut("cp-1").json()["wasRunning"], true);
+    assert!(!user.path("shut-down").exists());
+    assert_eq!(user.run(&["cluster", "destroy"]).code, 0);
+}
+
+#[test]
+fn a_wipe_erases_only_the_confirmed_node_and_never_the_only_control_plane() {
+    let user = TestUser::new();
+    leave_running(&user, "exec sleep 300");
+    let [control, worker] = ["c/cp-1/state", "c/worker-1/state"].map(|path| user.path(path));
+    for state in [&control, &worker] {
+        std::fs::create_dir_all(state.join("data")).unwrap();
+    }
+    assert!(user.run(&["cluster", "wipe", "worker-1"]).failure(2).contains("--yes"));
+    let output = user.run(&["cluster", "wipe", "cp-1", "--yes"]);
+    assert!(output.failure(1).contains("the only control-plane node"), "{output:?}");
+    assert!(running(&user) == 2 && control.exists() && worker.exists());
+
+    // Like a `musterd` that was started by hand.
+    let lock = std::fs::File::create(worker.join("lock")).unwrap();
+    lock.lock().unwrap();
+    let wipe = || user.run(&["cluster", "wipe", "worker-1", "--yes"]);
+    assert!(wipe().failure(1).contains("is in use by") && worker.exists());
+    lock.unlock().unwrap();
+
+    for _ in 0..2 {
+        assert_eq!(wipe().code, 0);
+        assert!(running(&user) == 1 && control.exists() && !worker.exists());
+    }
+    assert_eq!(user.run(&["cluster", "destroy"]).code, 0);
+}
+
+#[test]
+fn no_machine_is_added_to_a_cluster_that_is_stopped_or_does_not_answer() {
+    let user = TestUser::new();
+    leave_running(&user, "exec sleep 300");
+    let musterd = user.path("musterd").display().to_string();
+    let add = || user.run_with(&[("MUSTERD", musterd.as_str())], &["cluster", "add"]);
+    let before = std::fs::read(user.path("c/cluster.yaml")).unwrap();
+    add().failure(4);
+    assert_eq!(user.run(&["cluster", "stop"]).code, 0);
+    assert!(add().failure(1).contains("try: `musterctl cluster start demo`"));
+    assert_eq!(std::fs::read(user.path("c/cluster.yaml")).unwrap(), before);
+    assert!(!user.path("c/worker-2").exists());
     assert_eq!(user.run(&["cluster", "destroy"]).code, 0);
 }
 
@@ -214,4 +295,19 @@ fn create_with_kubernetes_lists_what_is_missing_and_creates_nothing() {
     std::fs::DirBuilder::new().mode(0o700).create(user.path("k8s")).unwrap();
     let error = create("k8s", "c");
     assert!(error.contains("the users of the control plane cannot enter"), "{error}");
+}
+
+#[test]
+fn virtual_machines_are_neither_added_nor_wiped() {
+    let user = TestUser::new();
+    let directory = user.path(".local/state/muster/clusters/demo");
+    let record = include_str!("../../../tests/compat/samples/ctl/cluster-in-qemu.yaml");
+    std::fs::create_dir_all(directory.join("cp-1/state")).unwrap();
+    std::fs::write(directory.join("cluster.yaml"), record).unwrap();
+    for args in [&["cluster", "add"][..], &["cluster", "wipe", "cp-1", "--yes"]] {
+        let output = user.run(args);
+        assert!(output.failure(1).contains("keeps no copy of its image"), "{output:?}");
+    }
+    assert!(directory.join("cp-1/state").exists());
+    assert_eq!(std::fs::read_to_string(directory.join("cluster.yaml")).unwrap(), record);
 }

@@ -192,6 +192,61 @@ fn a_cluster_of_one_is_created_once_and_destroyed_with_nothing_else() -> Result<
     Ok(())
 }
 
+/// The demo of the failover checks that a machine with its own network falls silent.
+#[test]
+fn the_repairs_of_the_guide_can_be_rehearsed() -> Result<()> {
+    let user = User::new()?;
+    let cluster = user.create("lab", "3", "0")?;
+    let first_id = member(&user, "cp-3")?["id"].clone();
+
+    let init = pid(&user.ask(&["cluster", "show", "lab"])?, "cp-3")?;
+    let musterd = child(init)?;
+    ensure!(user.ask(&["cluster", "power-cut", "cp-3", "lab"])?["wasRunning"] == true);
+    ensure!(!runs(init) && !runs(musterd), "cp-3 still runs");
+    ensure!(etcd_processes(&cluster)?.len() == 2, "not only the etcd of cp-3 has ended");
+    eventually("the others to miss cp-3", || {
+        let missed = member(&user, "cp-3")?;
+        ensure!(missed["state"] != "alive", "{missed}");
+        Ok(())
+    })?;
+
+    ensure!(user.ask(&["cluster", "add", "lab"])?["node"] == "worker-1");
+    let worker = member(&user, "worker-1")?;
+    ensure!(worker["role"] == "worker" && worker["state"] == "alive", "{worker}");
+    ensure!(user.ask(&["cluster", "start", "lab"])?["started"] == 1, "add has started cp-3");
+    ensure!(member(&user, "cp-3")?["id"] == first_id, "the power cut has changed the identity");
+
+    user.ctl(&["cluster", "wipe", "cp-3", "lab", "--yes"])?.success()?;
+    let directory = PathBuf::from(text(&cluster, "directory"));
+    ensure!(!directory.join("cp-3/state").exists(), "the disk is left");
+    ensure!(etcd_processes(&cluster)?.len() == 2, "the wiped node runs");
+    user.ctl(&["node", "remove", "cp-3", "--yes"])?.success()?;
+    user.ctl(&["cluster", "start", "lab"])?.success()?;
+    ensure!(member(&user, "cp-3")?["id"] != first_id, "the wiped node has its old identity");
+    promote(&user, "cp-3")?;
+
+    ensure!(user.ask(&["cluster", "add", "lab", "--role", "control-plane"])?["node"] == "cp-4");
+    promote(&user, "cp-4")?;
+    user.ctl(&["health", "--wait", "--members", "5"])?.success()?;
+    ensure!(user.ask(&["cluster", "destroy", "lab"])?["stopped"] == 5);
+    ensure!(!directory.exists(), "the added nodes have left files");
+    Ok(())
+}
+
+fn member(user: &User, name: &str) -> Result<Value> {
+    let members = list(&user.ask(&["members"])?, "members");
+    members.into_iter().find(|member| member["name"] == name).context("no such member")
+}
+
+/// Lets a machine that has joined into the control plane, where it must not be yet.
+fn promote(user: &User, name: &str) -> Result<()> {
+    ensure!(member(user, name)?["role"] == "worker", "{name} has needed no consent");
+    user.ctl(&["node", "promote", name])?.success()?;
+    let promoted = member(user, name)?;
+    ensure!(promoted["raft"]["voter"] == true && promoted["etcd"] == "voter", "{promoted}");
+    Ok(())
+}
+
 /// The demo runs a cluster with Kubernetes. This has none of its programs.
 #[test]
 fn a_create_with_kubernetes_that_fails_leaves_nothing() -> Result<()> {

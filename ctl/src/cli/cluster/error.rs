@@ -43,6 +43,26 @@ pub(crate) enum LocalError {
     NoImage(PathBuf),
     #[error("there is no local cluster {name}{}", known(others))]
     Unknown { name: String, others: Vec<String> },
+    #[error("the local cluster {name} has no node {node}\navailable: {}", others.join(", "))]
+    UnknownNode { name: String, node: NodeName, others: Vec<String> },
+    #[error(
+        "no node of the local cluster {0} runs\n\
+         nothing was changed\n\
+         try: `musterctl cluster start {0}`"
+    )]
+    Stopped(String),
+    #[error(
+        "{node} is the only control-plane node of {name}, so the cluster would be lost\n\
+         nothing was changed\n\
+         try: `musterctl cluster destroy {name}`; `cluster create --from-backup` rebuilds a lost cluster"
+    )]
+    OnlyControlPlane { name: String, node: NodeName },
+    #[error(
+        "{why}\n\
+         {node} was added, and is stopped; log: {log}\n\
+         try: `musterctl health --context {name}`, then `musterctl cluster start {name}`"
+    )]
+    NotJoined { name: String, node: NodeName, why: String, log: String },
     #[error(
         "the local cluster {name} exists: {}\n\
          nothing was changed\n\
@@ -118,9 +138,10 @@ fn known(others: &[String]) -> String {
 impl CommandError for LocalError {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::NotHealthy { .. } | Self::NotCreated(_) | Self::NotRemoved { .. } => {
-                ExitCode::NotReady
-            }
+            Self::NotHealthy { .. }
+            | Self::NotCreated(_)
+            | Self::NotRemoved { .. }
+            | Self::NotJoined { .. } => ExitCode::NotReady,
             Self::OtherProvider { .. } => ExitCode::Usage,
             Self::Init(_)
             | Self::Context(_)
@@ -133,6 +154,9 @@ impl CommandError for LocalError {
             | Self::Kubeconfig(_)
             | Self::NoKubeconfig { .. }
             | Self::Unknown { .. }
+            | Self::UnknownNode { .. }
+            | Self::Stopped(_)
+            | Self::OnlyControlPlane { .. }
             | Self::Exists { .. }
             | Self::DirectoryNotEmpty(_)
             | Self::KeyNotKept(..)

@@ -1,11 +1,13 @@
-//! Finds local clusters by their contexts.
+//! Finds local clusters by their contexts, and their nodes.
 
 use std::env;
 use std::path::PathBuf;
 
+use muster_types::NodeName;
+
 use super::error::LocalError;
 use crate::context::{ContextError, ContextStore};
-use crate::local::ClusterRecord;
+use crate::local::{ClusterRecord, LocalClusterNode};
 
 /// Default directory of a local cluster, under the user's state directory.
 pub(super) fn default_directory(name: &str) -> Result<PathBuf, LocalError> {
@@ -38,4 +40,16 @@ pub(super) fn names(store: &ContextStore) -> Result<Vec<String>, ContextError> {
 pub(super) fn records(store: &ContextStore) -> Result<Vec<ClusterRecord>, ContextError> {
     let record = |name: &String| ClusterRecord::read(&directory(store, name).ok()?).ok();
     Ok(names(store)?.iter().filter_map(record).collect())
+}
+
+/// Returns the node of this name.
+pub(super) fn node<'a>(
+    record: &'a ClusterRecord,
+    name: &NodeName,
+) -> Result<&'a LocalClusterNode, LocalError> {
+    record.nodes.iter().find(|node| node.name == *name).ok_or_else(|| LocalError::UnknownNode {
+        name: record.name.clone(),
+        node: name.clone(),
+        others: record.nodes.iter().map(|node| node.name.to_string()).collect(),
+    })
 }

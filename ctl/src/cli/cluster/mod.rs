@@ -1,15 +1,18 @@
 //! `cluster`: clusters of processes, containers or virtual machines on this machine.
 
+mod add;
 mod create;
 mod destroy;
 mod error;
 mod find;
 mod list;
+mod power_cut;
 mod readiness;
 mod run;
 mod show;
 mod start;
 mod stop;
+mod wipe;
 
 use std::time::Duration;
 
@@ -37,6 +40,18 @@ pub(crate) enum ClusterCommand {
     Start(start::Start),
     #[command(after_help = "Examples:\n  musterctl cluster stop lab")]
     Stop(stop::Stop),
+    #[command(after_help = "Examples:\n  \
+        musterctl cluster power-cut cp-2    then: musterctl cluster start\n  \
+        musterctl cluster power-cut worker-1 lab")]
+    PowerCut(power_cut::PowerCut),
+    #[command(after_help = "Examples:\n  \
+        musterctl cluster add\n  \
+        musterctl cluster add lab --role control-plane    then: musterctl node promote cp-4")]
+    Add(add::AddMachine),
+    #[command(after_help = "Examples:\n  \
+        musterctl cluster wipe cp-2    then: musterctl node remove cp-2\n  \
+        musterctl cluster wipe worker-1 lab --yes")]
+    Wipe(wipe::WipeMachine),
     #[command(after_help = "Examples:\n  musterctl cluster destroy lab")]
     Destroy(destroy::Destroy),
 }
@@ -54,6 +69,9 @@ impl ClusterCommand {
             Self::Show(show) => show.run(store, out),
             Self::Start(start) => start.run(store, timeout, out).await,
             Self::Stop(stop) => stop.run(store, out).await,
+            Self::PowerCut(power_cut) => power_cut.run(store, out).await,
+            Self::Add(add) => Box::pin(add.run(store, timeout, out)).await,
+            Self::Wipe(wipe) => wipe.run(store, out).await,
             Self::Destroy(destroy) => destroy.run(store, out).await,
         }
     }

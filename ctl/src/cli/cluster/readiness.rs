@@ -54,12 +54,15 @@ impl NodeReports {
     /// Returns what this node waits for. One that has exited and is no member was removed, and is not awaited.
     pub(super) fn problem(&self, name: &NodeName, has_exited: bool) -> Option<Problem> {
         let name = name.as_str();
-        let joining = || Problem::new(name, "joining", "is not an alive member yet");
         let Some(member) = self.members.iter().find(|member| member.name == name) else {
-            return (!has_exited).then(joining);
+            return (!has_exited)
+                .then(|| Problem::new(name, "joining", "is not an alive member yet"));
         };
         if member.state() != State::Alive {
-            return Some(joining());
+            let detail = format!(
+                "is not an alive member yet; if it was wiped, run `musterctl node remove {name}`"
+            );
+            return Some(Problem::new(name, "joining", detail));
         }
         let status = self.statuses.iter().find(|status| status.name == name);
         let reason = status.map(|status| &status.waiting_for).filter(|reason| !reason.is_empty());

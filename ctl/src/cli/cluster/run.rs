@@ -1,4 +1,4 @@
-//! Runs the nodes of a local cluster until it is healthy, with a line of progress for each.
+//! Runs the nodes of a local cluster until it is healthy or a new one has joined, with a line of progress for each.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_messages::operator::{KubernetesStatusRequest, StatusRequest};
 use muster_types::error::chain;
 use muster_types::{NodeName, Role};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::readiness::{NodeReports, Problem};
 use crate::cli::config::{give_first_settings, has_first_settings, unapplied};
@@ -102,6 +102,60 @@ pub(super) async fn run_until_healthy(
     };
     lines.display.finish();
     outcome
+}
+
+/// Starts the node at this index of the record, and waits until it has joined or a signal arrives. The other nodes
+/// may be off. The error is text for the operator.
+pub(super) async fn run_until_joined(
+    cluster: &mut LocalCluster,
+    index: usize,
+    (store, timeout): (&ContextStore, Duration),
+) -> Result<(), String> {
+    let mut lines = NodeLines { display: ProgressDisplay::new(), steps: BTreeMap::new() };
+    let mut signals = TerminationSignals::install();
+    let deadline = Instant::now() + timeout;
+    let outcome = tokio::select! {
+        biased;
+        signal = signals.next() => Err(format!("interrupted by {signal}")),
+        outcome = async {
+            cluster.start_node(index).map_err(|e| chain(&e))?;
+            let node = &cluster.record.nodes[index];
+            wait_for_join(cluster, node, (store, deadline), &mut lines).await
+        } => outcome,
+    };
+    lines.display.finish();
+    outcome
+}
+
+async fn wait_for_join(
+    cluster: &LocalCluster,
+    node: &LocalClusterNode,
+    (store, deadline): (&ContextStore, Instant),
+    lines: &mut NodeLines,
+) -> Result<(), String> {
+    let (record, name) = (&cluster.record, node.name.as_str());
+    let context = store.open(Some(&record.name)).map_err(|e| chain(&e))?;
+    let pace = Pace::of(record);
+    let mut api = ApiClient::new(context, Vec::new(), Vec::new(), pace.call);
+    loop {
+        if cluster.running().map_err(|e| chain(&e))?.1.contains(&node.name) {
+            return Err(describe_exit(cluster, node));
+        }
+        let problem = match ask_about_nodes(&mut api, record).await {
+            Ok(reports) => reports.problem(&node.name, false),
+            Err(error) => Some(Problem::new(name, "joining", summary(&error))),
+        };
+        let Some(problem) = problem else {
+            lines.show(&Problem::new(name, "ready", ""));
+            return Ok(());
+        };
+        if Instant::now() > deadline {
+            let said = cluster.last_log_line(node).map_or_default(|line| format!("\n{line}"));
+            return Err(format!("not joined in time: {}{said}", problem.describe()));
+        }
+        lines.show(&problem);
+        sleep(pace.interval).await;
+    }
 }
 
 /// The progress of a start.
@@ -307,12 +361,11 @@ async fn check(
     Ok(names.filter_map(|name| reports.problem(name, exited.contains(name))).collect())
 }
 
-/// Checks the cluster once. Returns all reasons why it is not healthy.
-async fn check_cluster(
+/// Asks for the members, and for their Nodes in Kubernetes.
+async fn ask_about_nodes(
     api: &mut ApiClient,
     record: &ClusterRecord,
-    exited: &[NodeName],
-) -> Result<Vec<Problem>, CallError> {
+) -> Result<NodeReports, CallError> {
     let members = api.list_members().await?.members;
     let mut reports = NodeReports { members, ..NodeReports::default() };
     if record.has_kubernetes() {
@@ -320,6 +373,16 @@ async fn check_cluster(
         let reply = api.kubernetes_status("ask for the Nodes of Kubernetes", request).await?;
         reports.kubernetes = reply.nodes;
     }
+    Ok(reports)
+}
+
+/// Checks the cluster once. Returns all reasons why it is not healthy.
+async fn check_cluster(
+    api: &mut ApiClient,
+    record: &ClusterRecord,
+    exited: &[NodeName],
+) -> Result<Vec<Problem>, CallError> {
+    let mut reports = ask_about_nodes(api, record).await?;
     let of_nodes = |reports: &NodeReports| -> Vec<_> {
         let names = record.nodes.iter().map(|node| &node.name);
         names.filter_map(|name| reports.problem(name, exited.contains(name))).collect()

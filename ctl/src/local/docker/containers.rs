@@ -126,6 +126,23 @@ impl DockerRecord {
         run_on(stop, &running).map(|()| running.len())
     }
 
+    /// Kills the container of a running node.
+    pub(crate) fn cut_power(&self, node: &NodeName) -> Result<(), DockerError> {
+        let container = self.container(node);
+        // First: the kernel would close the connections of the dead processes. The next start makes a new link.
+        let unplug = ["exec", &container, "ip", "link", "set", "eth0", "down"];
+        DockerCommand::new("disconnect the container", &unplug).uninterrupted().run()?;
+        DockerCommand::new("kill the container", &["kill", &container]).uninterrupted().run()
+    }
+
+    /// Removes the container of a node with its volume, if it exists.
+    pub(crate) fn remove_container(&self, node: &NodeName) -> Result<(), DockerError> {
+        let mut existing = self.list(&["ps", "--all", "--format={{.Names}}"])?;
+        existing.retain(|name| *name == self.container(node));
+        let remove = DockerCommand::new("remove the container", &["rm", "--force", "--volumes"]);
+        run_on(remove, &existing)
+    }
+
     /// Removes whatever exists of the cluster. Returns how many nodes were still running.
     pub(crate) fn remove(&self) -> Result<usize, DockerError> {
         let running = self.running()?.len();

@@ -50,7 +50,7 @@ pub(crate) enum DockerError {
     #[error("no free port on 127.0.0.1\ntry: `ss -ltunp`, and stop what listens there")]
     NoPort,
     #[error(
-        "the container {0} is gone\ntry: `musterctl cluster destroy`, and create the cluster again"
+        "the container {0} is gone\ntry: make an empty one with `musterctl cluster wipe`, or destroy the cluster"
     )]
     Gone(String),
     #[error("cannot {action}: {said}")]
