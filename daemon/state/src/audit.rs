@@ -208,6 +208,10 @@ impl ClusterState {
             Command::DeleteToken(delete) => {
                 (delete.by, AuditAction::RevokeToken, format!("token {}", delete.token), true)
             }
+            Command::Fencing(change) => {
+                let (actor, action, subject) = change.audited()?;
+                (actor, action, node(subject), actor.operator().is_some())
+            }
             Command::Etcd(change) => {
                 (AuditActor::Cluster, etcd_action(change), node(change.node()), false)
             }

@@ -4,6 +4,7 @@
 //! added, with a default; variants are only added. [`Command::feature_level`] says which of them an
 //! older member understands.
 
+mod fencing;
 mod gitops;
 mod merging;
 mod rebuild;
@@ -22,6 +23,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::fencing::FencingChange;
 pub use self::gitops::{
     EtcdHistory, ObjectChange, ObjectPhase, ObjectRelease, ObjectRequest, ObjectRollout,
     RecordObjectChange,
@@ -154,6 +156,8 @@ pub enum Command {
     BeginRebuild(Box<BeginRebuild>),
     /// Ends a rebuild whose etcd is restored. A repetition is harmless.
     FinishRebuild(FinishRebuild),
+    /// Records the boot of a member, fences it, or lifts its fence.
+    Fencing(FencingChange),
     /// Deletes a revoked token.
     #[cfg(feature = "next")]
     DeleteToken(RevokeToken),

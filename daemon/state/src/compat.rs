@@ -164,6 +164,7 @@ fn later_commands() -> Vec<(&'static str, Command)> {
     commands.extend(crate::restore::tests::samples().into_iter().chain(merging::samples()));
     commands.extend(crate::rebuild::tests::samples());
     commands.extend(crate::tests::pods::samples());
+    commands.extend(crate::fencing::tests::samples());
     commands.push(("recover", Command::Recover(crate::recovery::tests::sample())));
     commands.push(("record-progress", Command::RecordProgress(crate::progress::tests::sample())));
     commands
@@ -356,6 +357,7 @@ fn every_command_has_a_sample() {
         Command::SetBackupKey(_) => 45,
         Command::BeginRebuild(_) => 46,
         Command::FinishRebuild(_) => 47,
+        Command::Fencing(_) => 48,
     };
     let mut kinds: Vec<_> = commands().iter().map(|(_, command)| kind(command)).collect();
     let installed = sample("state/command-install-authorities.hex");
@@ -363,7 +365,7 @@ fn every_command_has_a_sample() {
     kinds.push(kind(&installed.command));
     kinds.sort_unstable();
     kinds.dedup();
-    assert_eq!(kinds, (0..48).collect::<Vec<_>>());
+    assert_eq!(kinds, (0..49).collect::<Vec<_>>());
 }
 
 /// The sample was written once: the authorities in it have random keys.

@@ -51,6 +51,10 @@ pub enum ObservedEvent {
     NewerData,
     /// It has stopped its member of etcd, whose data differ from those of a majority.
     EtcdDiffered,
+    /// Its machine is gone, and this number of its pods were deleted, so that they start elsewhere.
+    PodsMoved {
+        pods: String,
+    },
 }
 
 impl ObservedEvent {
@@ -68,6 +72,7 @@ impl ObservedEvent {
                 | Self::NewerData
                 | Self::PodsWithdrawn { .. }
                 | Self::PodsRestored { .. }
+                | Self::PodsMoved { .. }
         )
     }
 
@@ -88,6 +93,7 @@ impl ObservedEvent {
             Self::Maintenance { request } => ("os-maintenance", request, ""),
             Self::PodsWithdrawn { pods } => ("pods-withdrawn", pods, ""),
             Self::PodsRestored { pods } => ("pods-restored", pods, ""),
+            Self::PodsMoved { pods } => ("pods-moved", pods, ""),
         }
     }
 }

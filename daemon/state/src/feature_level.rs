@@ -120,6 +120,9 @@ pub const ONE_HISTORY: FeatureLevel = FeatureLevel(7);
 /// certificate.
 pub const BACKUPS: FeatureLevel = FeatureLevel(7);
 
+/// The level of fences, and from which the pods of a dead machine move.
+pub const FENCING: FeatureLevel = FeatureLevel(7);
+
 /// The level of operators that may only shut the cluster down.
 const SHUTDOWN_ROLE: FeatureLevel = FeatureLevel(7);
 
@@ -134,6 +137,7 @@ impl ObservedEvent {
             Self::Maintenance { .. } | Self::Healing { .. } => FeatureLevel(6),
             Self::PodsWithdrawn { .. } | Self::PodsRestored { .. } => FAST_FAILOVER,
             Self::NodeStopped { .. } => STOP_REASONS,
+            Self::PodsMoved { .. } => FENCING,
             Self::NewerData | Self::EtcdDiffered => ONE_HISTORY,
             _ => EVENTS,
         }
@@ -177,6 +181,7 @@ impl Command {
             Self::RecordObjectChange(it) if it.change.request.rollout.drain_policy != DrainPolicy::Pause => OBJECT_DRAIN_POLICY,
             Self::RecordObjectChange(_) => GITOPS,
             Self::RecordNodeFile(_) => NODE_FILES,
+            Self::Fencing(_) => FENCING,
             Self::GiveWay(_) | Self::AbsorbCluster(_) => MERGING,
             Self::ChangeSlot(_) => SLOT_HOLDS,
             Self::RecordEvent(record) => record.event.feature_level(),

@@ -23,6 +23,7 @@ mod event;
 mod evidence;
 mod failure_tolerance;
 pub mod feature_level;
+pub mod fencing;
 mod first_release_keys;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
@@ -157,6 +158,8 @@ pub struct ClusterState {
     backup_key: backup_key::BackupKey,
     #[serde(skip_serializing_if = "Option::is_none")]
     rebuild: Option<Rebuild>,
+    #[serde(skip_serializing_if = "codec::is_default")]
+    fencing: fencing::Fencing,
     /// The token that was deleted last.
     #[cfg(feature = "next")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -259,6 +262,7 @@ impl ClusterState {
             Command::SetBackupKey(set) => self.set_backup_key(set),
             Command::BeginRebuild(begin) => self.begin_rebuild(at, begin),
             Command::FinishRebuild(finish) => self.finish_rebuild(at, finish),
+            Command::Fencing(change) => self.change_fencing(at, change),
             #[cfg(feature = "next")]
             Command::DeleteToken(delete) => self.delete_token(delete),
         }

@@ -276,6 +276,7 @@ impl ClusterState {
         }
         self.pause_rollout(at);
         self.cancel_restore();
+        self.fencing.forget_records();
         for node in &recover.lost {
             self.remove_member(at, node, None);
         }

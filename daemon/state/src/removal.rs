@@ -223,6 +223,7 @@ impl ClusterState {
         self.etcd.remove_node(node, self.feature_level() < crate::feature_level::ONE_HISTORY);
         self.checkpoints.remove(node);
         self.roles.forget(node);
+        self.fencing.forget(node);
         self.members.remove(node, at, reset);
         // Afterwards: this may begin the next phase of a rollout, with the members of that moment.
         self.remove_from_rollout(at, node, reset.is_some());

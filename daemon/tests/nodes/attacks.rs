@@ -62,6 +62,9 @@ const NODE: &[(&str, bool)] = &[
     ("WatchPods", true),
     ("RecordEvent", true),
     ("Witness", true),
+    ("ReportBoot", true),
+    ("Beat", true),
+    ("Testify", false),
 ];
 
 /// Calls of `muster.hello.v1.Hello`, and whether they are answered before the proof.
@@ -170,6 +173,18 @@ macro_rules! call_node {
                 client.record_event(within(LIMIT, RecordEventRequest::default())).await.map(drop)
             }
             "Witness" => client.witness(within(LIMIT, SignedProgress::default())).await.map(drop),
+            "ReportBoot" => client
+                .report_boot(within(LIMIT, muster_messages::node::ReportBootRequest::default()))
+                .await
+                .map(drop),
+            "Beat" => client
+                .beat(within(LIMIT, muster_messages::node::BeatRequest::default()))
+                .await
+                .map(drop),
+            "Testify" => client
+                .testify(within(LIMIT, muster_messages::node::TestifyRequest::default()))
+                .await
+                .map(drop),
             "CheckProof" => {
                 client.check_proof(within(LIMIT, CheckProofRequest::default())).await.map(drop)
             }

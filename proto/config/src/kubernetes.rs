@@ -80,6 +80,8 @@ pub struct KubernetesSettings {
     pub taints_control_plane: bool,
     /// A dead node leaves its Services only after the grace period of Kubernetes.
     pub is_failover_off: bool,
+    /// The machine resets itself when it has lost its peers.
+    pub has_fencing: bool,
     /// `None` leaves it to [`ClusterNetwork::enforces_policies`].
     pub network_policy: Option<bool>,
     pub taints: BTreeMap<String, NodeTaint>,
@@ -264,6 +266,7 @@ impl KubernetesSettings {
             || PodDnsConfig::has(path)
             || path == NETWORK_POLICY.path()
             || path == settings::FAST_FAILOVER.path()
+            || path == settings::FENCING.path()
             || ApiAccess::has(path)
             || [settings::CERT_SANS.path(), settings::SCHEDULING_ON_CONTROL_PLANES.path()]
                 .contains(&path)
@@ -290,6 +293,7 @@ impl KubernetesSettings {
             api_access: ApiAccess::read(tree),
             taints_control_plane: settings::SCHEDULING_ON_CONTROL_PLANES.find(tree) == Some(false),
             is_failover_off: settings::FAST_FAILOVER.find(tree) == Some(false),
+            has_fencing: settings::FENCING.find(tree) == Some(true),
             pod_network: pod_network::read(tree),
             network_policy: NETWORK_POLICY.find(tree).flatten(),
             taints: TAINTS.find(tree).unwrap_or_default(),
@@ -344,6 +348,9 @@ impl KubernetesSettings {
                 settings::SCHEDULING_ON_CONTROL_PLANES.path().to_owned(),
                 "false".to_owned(),
             );
+        }
+        if self.has_fencing {
+            values.insert(settings::FENCING.path().to_owned(), "true".to_owned());
         }
         if self.is_failover_off {
             values.insert(settings::FAST_FAILOVER.path().to_owned(), "false".to_owned());

@@ -48,6 +48,8 @@ with_call_actions! {
     DemoteNode "demote-node" "a control-plane node became a worker; one with a member of etcd also has an entry for the beginning";
     ReplaceNode "replace-node" "the cluster demoted a silent control-plane node, and promoted a standby";
     SetStandby "set-standby" "a worker became a standby for the control plane, or ceased to be one";
+    FenceNode "fence-node" "the machine of a node was taken to be off, so its pods and volumes were released";
+    LiftFence "lift-fence" "a fenced node had booted again, and was allowed to run pods";
     FollowObject "follow-object" "a change from the MusterConfig object began a step, ended or was resumed";
     RemoveNode "remove-node" "a node was removed; one with a member of etcd also has an entry for the beginning";
     DeclareDestroyed "declare-destroyed" "an admin said that the machine of a removed control-plane node is destroyed";

@@ -89,6 +89,7 @@ pub(super) const CALLS: &[Row] = &[
     row(OperatorMethod::ChangeRole, "node promote cp-9", 1, &[1]),
     row(OperatorMethod::ChangeRole, "node demote cp-9", 1, &[1]),
     row(OperatorMethod::SetStandby, "node standby cp-9 --yes", 1, &[1]),
+    row(OperatorMethod::FenceNode, "node fence cp-9 --yes", 1, &[1]),
     row(OperatorMethod::PlanStandby, "node standby cp-9 --dry-run", 1, &[1]),
     row(OperatorMethod::ResumeGitOps, "config resume", 1, &[1]),
     row(OperatorMethod::RemoveNode, "node remove cp-9 --yes", 1, &[1]),

@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use muster_messages::hello::ProveReply;
 use muster_messages::node::{
-    CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
-    ClusterView, ConfirmMembershipReply, ConfirmMembershipRequest, DescribeReleaseReply,
-    DescribeReleaseRequest, DisruptReply, DisruptRequest, FetchAuditReply, FetchAuditRequest,
-    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
-    ForwardReply, ForwardRequest, HistoryMark, JoinKubernetesReply, JoinKubernetesRequest,
-    LeaseAddressReply, LeaseAddressRequest, PodChanges, PreVoteReply, ProbeMachineReply,
-    ProbeMachineRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
-    ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest,
-    WatchRequest,
+    BeatReply, BeatRequest, CheckHealthReply, CheckHealthRequest, CheckProofRequest,
+    CheckQuorumReply, CheckQuorumRequest, ClusterView, ConfirmMembershipReply,
+    ConfirmMembershipRequest, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply,
+    DisruptRequest, FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
+    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
+    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, PodChanges,
+    PreVoteReply, ProbeMachineReply, ProbeMachineRequest, ProposeReply, ProposeRequest,
+    RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply, RecordEventRequest,
+    ReportBootReply, ReportBootRequest, ReportReply, ReportRequest, RequestSlotReply,
+    RequestSlotRequest, SignedProgress, SnapshotChunk, TestifyReply, TestifyRequest,
+    WatchPodsRequest, WatchRequest,
 };
 use muster_services::node::node_server::Node;
 use muster_transport::endpoint::RpcCaller;
@@ -186,6 +187,21 @@ impl Node for EchoService {
         &self,
         _: Request<WatchPodsRequest>,
     ) -> Result<Response<Self::WatchPodsStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn report_boot(
+        &self,
+        _: Request<ReportBootRequest>,
+    ) -> Result<Response<ReportBootReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn beat(&self, _: Request<BeatRequest>) -> Result<Response<BeatReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn testify(&self, _: Request<TestifyRequest>) -> Result<Response<TestifyReply>, Status> {
         Err(Status::unimplemented(""))
     }
 

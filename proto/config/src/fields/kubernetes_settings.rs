@@ -100,7 +100,14 @@ table! {
         .level(FeatureLevel(6))
         .patchable(SAME_FOR_ALL)
         .disturbs(ChangeImpact::Live)
-        .doc("Takes the pods of a dead machine out of their Services within seconds.");
+        .doc("Takes the pods of a dead machine out of their Services within seconds, and moves those without data.");
+
+    FENCING: bool = Field::with_default("machine.fencing", &kind::BOOLEAN, "false")
+        .level(FeatureLevel(7))
+        .patchable(Always)
+        .disturbs(ChangeImpact::Live)
+        .doc("The machine resets itself when it has lost its peers, so that its pods with volumes can move.")
+        .note("A dead switch resets every such machine. Read [the guide](../guide/failover.md#fence-machines-automatically) first.");
 
     INLINE_MANIFESTS: MappingList = Field::items("cluster.inlineManifests", MAX_MANIFESTS)
         .identified_by(&["name"])

@@ -3,6 +3,7 @@ machine:
   nodeLabels: {zone: «a|b»}
   nodeTaints: {dedicated: '«a|b»:NoSchedule'}
   nodeAnnotations: {example.com/rack: «a|b»}
+  fencing: «false|true»
   sysctls: {vm.swappiness: «10|20», net.ipv4.tcp_fastopen_key: hunter«1|2»}
   files: [{path: /etc/«a|b», content: hunter«1|2», permissions: «0600|0640»}]
   env: {no_proxy: hunter«1|2»}

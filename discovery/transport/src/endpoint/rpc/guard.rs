@@ -16,7 +16,7 @@ use crate::endpoint::tls::trust::ClusterTrust;
 
 /// Calls of `muster-node/1` that a worker may make. All others are rejected here, because a message
 /// is decoded as a whole before the service sees its sender.
-const WORKER_CALLS: [&str; 13] = [
+const WORKER_CALLS: [&str; 15] = [
     "/muster.node.v1.Node/Report",
     "/muster.node.v1.Node/Watch",
     "/muster.node.v1.Node/FetchConfig",
@@ -30,6 +30,8 @@ const WORKER_CALLS: [&str; 13] = [
     "/muster.node.v1.Node/WatchPods",
     "/muster.node.v1.Node/RecordEvent",
     "/muster.node.v1.Node/Witness",
+    "/muster.node.v1.Node/ReportBoot",
+    "/muster.node.v1.Node/Beat",
 ];
 
 /// Largest request of a worker, in bytes. A report is far smaller, and a worker may have hundreds
