@@ -52,7 +52,7 @@ objects! {
     AnyObject { metadata: Metadata }
     Metadata {
         namespace: String, name: String, uid: String, resource_version: String, generation: i64,
-        creation_timestamp: String, deletion_timestamp: Option<String>,
+        creation_timestamp: String, deletion_timestamp: Option<String>, deletion_grace_period_seconds: Option<i64>,
         labels: Labels, annotations: Labels, owner_references: Vec<Reference>,
     }
     Reference { kind: String, name: String, uid: String, controller: bool }
@@ -94,7 +94,7 @@ objects! {
     NodeAddress { r#type: String, address: String }
     NodeInfo {
         kubelet_version: String, container_runtime_version: String,
-        os_image: String, kernel_version: String, architecture: String,
+        os_image: String, kernel_version: String, architecture: String, #[serde(rename = "bootID")] boot_id: String,
     }
 }
 
@@ -104,10 +104,19 @@ objects! {
         node_name: String, host_network: bool, priority: i64, runtime_class_name: Option<String>,
         containers: Vec<Container>, init_containers: Vec<Container>, tolerations: Vec<Toleration>,
         readiness_gates: Vec<ReadinessGate>, security_context: PodSecurityContext,
+        volumes: Vec<Volume>, resource_claims: Vec<IgnoredAny>,
     }
+    /// With any other type, `source` has one field of that name.
+    Volume {
+        name: String, persistent_volume_claim: Option<ClaimSource>, host_path: Option<HostPathSource>,
+        #[serde(flatten)] source: Map<String, Value>,
+    }
+    HostPathSource { path: String }
+    ClaimSource { claim_name: String }
+    VolumeMount { name: String, read_only: bool }
     Container {
         name: String, restart_policy: String, ports: Vec<ContainerPort>,
-        readiness_probe: Option<Probe>, startup_probe: Option<Probe>,
+        readiness_probe: Option<Probe>, startup_probe: Option<Probe>, volume_mounts: Vec<VolumeMount>,
     }
     Probe { period_seconds: i64 }
     ContainerPort { name: Option<String>, protocol: Option<String>, container_port: i64, host_port: i64 }
@@ -137,11 +146,13 @@ objects! {
     Workload { metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus }
     WorkloadSpec {
         replicas: Option<i64>, paused: bool, suspend: bool, selector: LabelSelector, update_strategy: UpdateStrategy,
-        ordinals: Ordinals, volume_claim_templates: Vec<AnyObject>,
+        strategy: UpdateStrategy, template: PodTemplate, ordinals: Ordinals, volume_claim_templates: Vec<AnyObject>,
         persistent_volume_claim_retention_policy: ClaimRetention,
     }
+    PodTemplate { spec: PodPlacement }
+    PodPlacement { node_name: String }
     UpdateStrategy { r#type: String, rolling_update: RollingUpdate }
-    RollingUpdate { partition: i64 }
+    RollingUpdate { partition: i64, max_surge: Option<IntOrString> }
     Ordinals { start: i64 }
     ClaimRetention { when_scaled: String }
     WorkloadStatus {
@@ -155,6 +166,7 @@ objects! {
     Service { metadata: Metadata, spec: ServiceSpec }
     ServiceSpec {
         r#type: String, external_name: String, ports: Vec<ServicePort>, selector: Labels,
+        publish_not_ready_addresses: bool,
         #[serde(rename = "clusterIP")] cluster_ip: String,
         #[serde(rename = "clusterIPs")] cluster_ips: Vec<String>,
         #[serde(rename = "externalIPs")] external_ips: Vec<String>,
@@ -193,6 +205,10 @@ objects! {
     StorageClass { metadata: Metadata, provisioner: String, reclaim_policy: String }
     VolumeAttachment { metadata: Metadata, spec: AttachmentSpec }
     AttachmentSpec { node_name: String }
+    PersistentVolumeClaim { spec: ClaimSpec }
+    ClaimSpec { volume_name: String }
+    PersistentVolume { spec: PersistentVolumeSpec }
+    PersistentVolumeSpec { host_path: Option<IgnoredAny>, local: Option<IgnoredAny> }
 }
 
 // The objects of charts.

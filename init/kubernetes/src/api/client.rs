@@ -75,6 +75,8 @@ pub enum WriteVerb {
     Merge,
     /// Like `Merge`, and merges lists such as conditions by their keys.
     StrategicMerge,
+    /// JSON patch (RFC 6902).
+    JsonPatch,
     /// Server-side apply.
     Apply,
     /// The same in the name of Helm, so that a field goes which an earlier Helm has set.
@@ -284,6 +286,7 @@ fn request(path: &str, change: Option<(WriteVerb, &str)>) -> hyper::http::Result
         Some(WriteVerb::Create) => (Method::POST, "application/json", ""),
         Some(WriteVerb::Delete) => (Method::DELETE, "application/json", ""),
         Some(WriteVerb::Merge) => (Method::PATCH, "application/merge-patch+json", ""),
+        Some(WriteVerb::JsonPatch) => (Method::PATCH, "application/json-patch+json", ""),
         Some(WriteVerb::StrategicMerge) => {
             (Method::PATCH, "application/strategic-merge-patch+json", "")
         }

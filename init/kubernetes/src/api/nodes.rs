@@ -12,6 +12,7 @@ use muster_types::text::{sanitize, sanitize_within};
 use serde_json::{Value, json};
 
 use super::client::{ApiError, KubernetesApiClient, parse};
+use super::dead_taints::DeadTaints;
 use super::node_extras::NodeExtras;
 use super::watch::WatchedResource;
 
@@ -60,6 +61,9 @@ pub struct KubernetesNode {
     /// This and the next are kept so that a change wakes the controller of Nodes.
     pub(crate) is_cordoned: bool,
     pub(crate) shortage: Option<&'static str>,
+    pub dead_taints: DeadTaints,
+    /// The boot in which its kubelet has last reported.
+    pub boot: String,
 }
 
 impl KubernetesNode {
@@ -83,6 +87,8 @@ impl WatchedResource for KubernetesNode {
             kubelet_version: version(&node.status.node_info.kubelet_version),
             is_cordoned: node.spec.unschedulable,
             shortage: shortage(&node),
+            dead_taints: DeadTaints::of(&node),
+            boot: sanitize_within(&node.status.node_info.boot_id, MAX_VERSION),
             created: node.metadata.creation_timestamp,
         }
     }

@@ -308,6 +308,8 @@ mod tests {
                     kubelet_version: String::new(),
                     is_cordoned: false,
                     shortage: None,
+                    dead_taints: crate::api::dead_taints::DeadTaints::default(),
+                    boot: String::new(),
                 },
             )
         });

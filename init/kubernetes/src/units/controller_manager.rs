@@ -30,8 +30,6 @@ fn render(unit: &mut Renderer<'_>) {
     // node gets a subnet for some seconds. The API server's own limits protect that.
     unit.flag("kube-api-qps", 100);
     unit.flag("kube-api-burst", 200);
-    // A standby looks at the lease every 1 to 2.2 of these. At the default of 2 s, that adds up to 9 s to a failover.
-    unit.flag("leader-elect-retry-period", "1s");
     unit.flag("allocate-node-cidrs", true);
     unit.list("cluster-cidr", unit.spec.network.pod_subnets());
     unit.list("service-cluster-ip-range", unit.spec.network.service_subnets());

@@ -298,6 +298,8 @@ impl Renderer<'_> {
         );
         // The authority of clients is given, so the start need not wait for the API server to publish it.
         self.flag("authentication-skip-lookup", true);
+        // A standby looks at the lease every 1 to 2.2 of these. At the default of 2 s, that adds up to 9 s to a failover.
+        self.flag("leader-elect-retry-period", "1s");
         if self.has(minors::INSECURE_PORT) {
             // Otherwise it serves plain HTTP on all addresses.
             self.flag("port", 0);

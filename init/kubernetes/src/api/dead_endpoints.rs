@@ -1,12 +1,12 @@
 //! Takes the pods of a dead machine out of their Services, and puts them back.
 //!
-//! Only the condition `Ready` of pods changes, as Kubernetes would change it after its grace period. The Node stays as it
-//! is: an unready one gets the taint that starts the time until evictions.
+//! The condition `Ready` of pods changes, as Kubernetes would change it after its grace period. Their endpoints change
+//! too, as the controller manager would change them: its lease may be on the dead machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, stream};
-use muster_kubernetes_objects::{Condition, EndpointSlice, Metadata, Pod};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use muster_kubernetes_objects::{Condition, EndpointSlice, Metadata, Pod, Service};
 use muster_types::error::chain;
 use muster_types::{NodeName, UnixMillis};
 use serde_json::{Value, json};
@@ -15,6 +15,10 @@ use super::client::{ApiError, KubernetesApiClient, WriteVerb};
 
 /// Reason of the conditions that Muster has set. kubelet's next status replaces it.
 const REASON: &str = "MusterMachineGone";
+
+/// Label of the slices that follow the pods' conditions. Any other has a writer with rules of its own.
+const MANAGED_BY: (&str, &str) =
+    ("endpointslice.kubernetes.io/managed-by", "endpointslice-controller.k8s.io");
 
 /// Most changes that are under way at a time.
 const CONCURRENCY: usize = 16;
@@ -34,6 +38,8 @@ struct ServiceEndpoints {
     on_dead_node: BTreeMap<ServicePort, BTreeSet<String>>,
     /// The ports that a living node serves.
     covered: BTreeSet<ServicePort>,
+    /// The slices with endpoints on it.
+    slices: Vec<EndpointSlice>,
 }
 
 /// The name of a Service, an address family, and the name of a port.
@@ -42,6 +48,9 @@ type ServicePort = [String; 3];
 impl ServiceEndpoints {
     /// `missing`: the nodes that may be dead too.
     fn add(&mut self, slice: &EndpointSlice, dead: &str, missing: &BTreeSet<NodeName>) {
+        if slice.endpoints.iter().any(|endpoint| endpoint.node_name == dead) {
+            self.slices.push(slice.clone());
+        }
         let mut ports: Vec<_> = slice.ports.iter().map(|port| port.name.as_str()).collect();
         // A headless Service needs no port.
         ports.extend(ports.is_empty().then_some(""));
@@ -100,7 +109,55 @@ pub async fn withdraw_pods(
     });
     let spared = spared.collect();
     let withdrawn = set_condition(client, spared, &unready).await;
-    Ok(WithdrawnPods { withdrawn, left: serving - withdrawn })
+    let mut changes = Vec::new();
+    for slice in namespaces.into_values().flat_map(|endpoints| endpoints.slices) {
+        changes.push(withdraw_endpoints(client.share(), slice, &withdrawn));
+    }
+    stream::iter(changes).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    Ok(WithdrawnPods { withdrawn: withdrawn.len(), left: serving - withdrawn.len() })
+}
+
+/// `pods`: the uids of the pods that are marked as not ready.
+async fn withdraw_endpoints(
+    mut client: KubernetesApiClient,
+    slice: EndpointSlice,
+    pods: &BTreeSet<String>,
+) -> Result<(), ApiError> {
+    let Metadata { namespace, name, .. } = &slice.metadata;
+    let operations = endpoints_patch(&slice, pods);
+    if operations.is_empty() {
+        return Ok(());
+    }
+    let path = format!("/api/v1/namespaces/{namespace}/services/{}", slice.service());
+    let service = client.find::<Service>(&path).await?;
+    if service.is_none_or(|service| service.spec.publish_not_ready_addresses) {
+        return Ok(());
+    }
+    let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices/{name}");
+    match client.change(WriteVerb::JsonPatch, &path, &operations.into()).await {
+        // A controller manager is at work.
+        Err(error) if error.is_conflict() || error.is_not_found() => Ok(()),
+        result => result,
+    }
+}
+
+/// Returns the operations that make these pods' endpoints unready in this version of the slice; none if it has none.
+fn endpoints_patch(slice: &EndpointSlice, pods: &BTreeSet<String>) -> Vec<Value> {
+    let set = |path: String, value: Value| json!({"op": "add", "path": path, "value": value});
+    let mut patch = Vec::new();
+    for (at, endpoint) in slice.endpoints.iter().enumerate() {
+        if pods.contains(&endpoint.target_ref.uid) {
+            let fields = ["ready", "serving"].into_iter();
+            patch.extend(
+                fields.map(|it| set(format!("/endpoints/{at}/conditions/{it}"), json!(false))),
+            );
+        }
+    }
+    if patch.is_empty() || slice.metadata.label(MANAGED_BY.0) != MANAGED_BY.1 {
+        return Vec::new();
+    }
+    patch.push(set("/metadata/resourceVersion".to_owned(), json!(slice.metadata.resource_version)));
+    patch
 }
 
 /// Undoes [`withdraw_pods`] for a machine that has not restarted. Returns the number of pods.
@@ -119,13 +176,14 @@ pub async fn restore_pods(
         "message": null,
         "lastTransitionTime": now.to_rfc3339(),
     });
-    Ok(set_condition(client, withdrawn, &ready).await)
+    Ok(set_condition(client, withdrawn, &ready).await.len())
 }
 
 /// Returns true if only Muster's mark keeps a pod from being ready.
 fn is_only_withdrawn(pod: &Pod) -> bool {
     let gates = pod.spec.readiness_gates.iter().map(|gate| gate.condition_type.as_str());
     Condition::find(&pod.status.conditions, "Ready").is_some_and(|ready| ready.reason == REASON)
+        && pod.metadata.deletion_timestamp.is_none()
         && gates.chain(["ContainersReady"]).all(|kind| pod.has_condition(kind))
 }
 
@@ -140,14 +198,14 @@ async fn pods_of(
     Ok(pods)
 }
 
-/// Returns the number of changed pods. One whose kubelet has written meanwhile stays as it is.
+/// Returns the uids of the changed pods. One whose kubelet has written meanwhile stays as it is.
 async fn set_condition(
     client: &mut KubernetesApiClient,
     pods: Vec<Metadata>,
     condition: &Value,
-) -> usize {
+) -> BTreeSet<String> {
     let mut changes = Vec::new();
-    for Metadata { namespace, name, resource_version, .. } in pods {
+    for Metadata { namespace, name, uid, resource_version, .. } in pods {
         let mut client = client.share();
         changes.push(async move {
             let status = format!("/api/v1/namespaces/{namespace}/pods/{name}/status");
@@ -162,11 +220,11 @@ async fn set_condition(
                     "the readiness of a pod is not changed"
                 );
             }
-            result.is_ok()
+            result.is_ok().then_some(uid)
         });
     }
     let results: Vec<_> = stream::iter(changes).buffer_unordered(CONCURRENCY).collect().await;
-    results.into_iter().filter(|is_changed| *is_changed).count()
+    results.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
