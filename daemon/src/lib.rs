@@ -11,6 +11,7 @@ pub mod config;
 mod controller;
 pub mod disruption;
 pub mod etcd;
+pub mod fencing;
 pub mod health;
 mod history;
 pub mod install;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser};
 use muster_boot::keeper::wire::{PROBE, TAKES_OVER};
 use muster_types::error::chain;
+use musterd::fencing::guard_process;
 use musterd::install;
 use musterd::membership::{former_cluster, new_identity};
 use musterd::node::compose::{self, ShutdownReason};
@@ -37,6 +38,9 @@ const WRITER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 fn main() -> ExitCode {
     if std::env::args_os().any(|argument| argument == PROBE) {
         return ExitCode::from(TAKES_OVER);
+    }
+    if std::env::args_os().skip(1).eq([guard_process::ARGUMENT]) {
+        return guard_process::main();
     }
     allocator::configure();
     // Files of this process and its children are for this user only.

@@ -7,6 +7,7 @@
 #
 # The machine has its own processes, mounts, cgroups and /run. Its /var/lib, /var/log and changes of /etc and /opt
 # are in the directory DISK. The directory PROGRAMS is at /run/kubernetes. SIGKILL is its power cut.
+# It never gets the real watchdog. Its own one switches it off.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 cgroups=/sys/fs/cgroup
@@ -55,6 +56,16 @@ remove_cgroups() {
   done
 }
 
+# Stands in for a watchdog with a timeout of 3 s. A byte on the standard input starts or feeds it, and V stops it.
+watchdog() {
+  local byte
+  while read -rn 1 byte; do
+    while [[ $byte != V ]]; do
+      read -rn 1 -t 3 byte || kill -KILL -1
+    done
+  done
+}
+
 case $1 in
   --outside)
     shift
@@ -99,6 +110,8 @@ case $1 in
       cat "/proc/sys/$parameter" >"/run/${parameter##*/}"
       mount --bind "/run/${parameter##*/}" "/proc/sys/$parameter"
     done
+    mkfifo -m 600 /run/machine-watchdog
+    watchdog 0<>/run/machine-watchdog &
     mount --make-rshared /
     exec "$(PATH=/run/kubernetes:$PATH:/usr/libexec/catatonit command -v catatonit || echo catatonit)" -- "$@"
     ;;

@@ -26,6 +26,7 @@ mod etcd;
 mod events;
 mod failure;
 mod failure_tolerance;
+mod fence;
 mod files;
 mod first_settings;
 mod follow;

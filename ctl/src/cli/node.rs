@@ -14,6 +14,7 @@ use super::confirm::{ConfirmError, confirm};
 use super::describe::Describe;
 use super::failure::CommandFailure;
 use super::failure_tolerance::ToleranceChange;
+use super::fence::Fence;
 use super::members::Members;
 use super::removed_keys::{Destroyed, KeyOptions, RemovedKeys, RotationOffer, is_redundant};
 use super::roles::{Demote, Promote, Standby};
@@ -22,7 +23,7 @@ use super::{candidates, parse};
 use crate::client::ApiClient;
 use crate::output::{Printer, Render, non_empty, print_notice, table};
 
-/// List, show, admit, promote, demote and remove members
+/// List, show, admit, promote, demote, fence and remove members
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// The same as `members`
@@ -33,6 +34,7 @@ pub(crate) enum NodeCommand {
     Promote(Promote),
     Demote(Demote),
     Standby(Standby),
+    Fence(Fence),
     Remove(Remove),
     Destroyed(Destroyed),
     CanGo(CanGo),
@@ -77,6 +79,7 @@ impl NodeCommand {
             Self::Promote(promote) => promote.run(api, out).await,
             Self::Demote(demote) => demote.run(api, out).await,
             Self::Standby(standby) => standby.run(api, out).await,
+            Self::Fence(fence) => fence.run(api, out).await,
             Self::Remove(remove) => remove.run(api, out).await,
             Self::Destroyed(destroyed) => destroyed.run(api, out).await,
             Self::CanGo(can_go) => can_go.run(api, out).await,

@@ -68,6 +68,8 @@ pub(crate) struct HealthInputs<'a> {
     pub(crate) cordoned: BTreeSet<NodeName>,
     /// What each Node under pressure lacks.
     pub(crate) shortages: BTreeMap<NodeName, &'static str>,
+    /// The members that have vanished together with too many others.
+    pub(crate) mass_failure: BTreeSet<NodeId>,
     /// From [`InputCost::Status`] on.
     pub(crate) nodes: Vec<wire::NodeStatusReply>,
     /// From [`InputCost::Status`] on.
@@ -105,6 +107,8 @@ pub(crate) struct AddonReports {
     pub(crate) workloads: Probed<Vec<String>>,
     pub(crate) apis: Probed<Vec<String>>,
     pub(crate) stuck_nodes: Probed<Vec<StuckNode>>,
+    /// The pods that a fence would release, for each member that is down.
+    pub(crate) waiting_pods: Probed<Vec<(NodeName, Vec<String>)>>,
     /// The API has not answered in time, so a call with more time may get further.
     pub(crate) is_late: bool,
 }
@@ -123,6 +127,7 @@ impl<'a> HealthInputs<'a> {
             has_listed_nodes: false,
             cordoned: BTreeSet::new(),
             shortages: BTreeMap::new(),
+            mass_failure: BTreeSet::new(),
             nodes: Vec::new(),
             etcd: None,
             convergence_obstacles: BTreeMap::new(),

@@ -31,6 +31,7 @@ pub(crate) fn gather<'a>(
         has_listed_nodes: status.get(|node| node.kubernetes.has_listed_nodes),
         cordoned: status.get(|node| node.kubernetes.cordoned.clone()),
         shortages: status.get(|node| node.kubernetes.shortages.clone()),
+        mass_failure: status.get(|node| node.kubernetes.mass_failure.clone()),
         ..HealthInputs::new(state, cluster_now(state))
     }
 }

@@ -9,6 +9,7 @@ mod checks;
 pub(crate) mod conditions;
 mod copies;
 mod etcd;
+mod failover;
 pub(crate) mod finding;
 pub(crate) mod history;
 pub(crate) mod inputs;

@@ -107,8 +107,10 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         etcd_rejection,
         telemetry,
         controllers,
+        fencing,
         ..
     } = inputs.node;
+    let fencing = fencing.own.borrow().clone();
     if (kubernetes.manifests.is_none() || kubernetes.charts.is_none())
         && group.as_ref().is_some_and(owes_manifests)
     {
@@ -122,23 +124,19 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         disk_commit_us: commit.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         applied_index: group.map_or(0, |group| group.state().index().0),
         unit_versions: unit_versions(&kubernetes),
-        resources: None,
         architecture: std::env::consts::ARCH.to_owned(),
-        boot: None,
-        os: None,
-        machine_warnings: Vec::new(),
         secret_files: std::mem::take(&mut config.secret_files),
         name: own.name.to_string(),
         ready: waiting_for.is_none(),
         waiting_for: waiting_for.unwrap_or_default(),
-        unreachable: String::new(),
-        stop_reason: String::new(),
         version: VERSION.to_owned(),
         build: crate::process::version::build().to_owned(),
         pod_network_address: other_address.as_ref().map_or_default(ToString::to_string),
         controllers: controllers.messages(),
         history: own.history.lock().status.clone(),
         timeline: timeline(own),
+        is_fencing_armed: fencing.is_armed,
+        fencing_problem: fencing.record_problem.or(fencing.beat_problem).unwrap_or_default(),
         failing_watches: muster_kubernetes::api::watch::failures(),
         units: units.iter().map(|(name, unit)| unit_with_reason(*name, unit)).collect(),
         clock_ms: clock::now_millis().as_millis(),
@@ -160,6 +158,7 @@ pub(crate) fn reply(own: &LocalNode) -> wire::NodeStatusReply {
         lacks_pod_security: kubernetes.lacks_pod_security && own.status.confines_pods(),
         log_destinations: telemetry.log_destination_messages(),
         metrics_listener: telemetry.metrics_listener,
+        ..Default::default()
     }
 }
 

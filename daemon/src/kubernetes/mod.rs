@@ -69,7 +69,8 @@ use tracing::{error, warn};
 
 use self::charts::{ChartController, ChartInstaller};
 use self::failover::baseline::Baseline;
-use self::failover::{Failover, FailoverController};
+use self::failover::fences::FenceController;
+use self::failover::{Failover, FailoverController, mass_failure};
 use self::floating::FloatingAddressController;
 use self::follower_report::FollowerReport;
 use self::images::ImageImporter;
@@ -410,8 +411,10 @@ impl KubernetesController {
             nodes: shared.nodes.clone(),
             specs: shared.specs.clone(),
             baseline,
-            is_mass_failure: watch::Sender::default(),
         };
+        tasks.spawn("mass-failure", mass_failure::run(failover.clone(), self.status.clone()));
+        let fences = failover.clone();
+        runtime.spawn_for_leader(tasks, move || FenceController::new(fences.clone()));
         runtime.spawn_for_leader(tasks, move || FailoverController::new(failover.clone()));
 
         let installer = Arc::new(ChartInstaller {

@@ -104,6 +104,11 @@ impl UnitController {
     }
 
     fn missing_dependency(&self) -> Option<String> {
+        if self.definition.name.as_str() == KUBELET
+            && let Some(hold) = self.status.reader().fencing().own.borrow().hold.clone()
+        {
+            return Some(hold);
+        }
         if self.awaits_network {
             return Some("its pod network, which needs an API server".to_owned());
         }

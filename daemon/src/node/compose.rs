@@ -31,6 +31,7 @@ use crate::audit::stop_notice;
 use crate::disruption::cluster_shutdown;
 use crate::disruption::participant::Participant;
 use crate::etcd::leadership;
+use crate::fencing;
 use crate::health::node_status;
 use crate::kubernetes::shutdown;
 use crate::machine::home::HomeMachine;
@@ -92,6 +93,7 @@ impl Daemon {
             Some(ended) = self.endpoint_tasks.next_exit() => Err(unexpected_exit(ended)),
         };
         info!("stopping");
+        Box::pin(fencing::leave(&self.participant.node.status)).await;
         let is_alone = matches!(outcome, Ok(ShutdownReason::Restart))
             && self.restart.get() == Some(RestartScope::Musterd);
         if is_alone && keeper::get().is_some() {
@@ -182,6 +184,7 @@ pub async fn compose(prepared: PreparedNode, log: ProcessLog) -> Result<Daemon, 
     tasks.spawn("cluster-shutdown", cluster_shutdown::start(Arc::clone(&node), stop.clone()));
     let (participant, restart) = Participant::new(Arc::clone(&node));
     let participant = Arc::new(participant);
+    tasks.spawn("fencing", fencing::start(Arc::clone(&participant), stop.clone()));
     let node_calls = Arc::new(NodeCalls::new(Arc::clone(&participant)));
     tasks.spawn("service-status", node_status::tell_systemd(Arc::clone(&node), stop.clone()));
     let hello_handler =

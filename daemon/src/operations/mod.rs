@@ -8,6 +8,7 @@ pub(crate) mod config;
 mod context;
 pub(crate) mod etcd;
 mod fan_out;
+mod fence;
 pub(crate) mod health;
 pub(crate) mod node_calls;
 mod node_files;

@@ -22,3 +22,8 @@ pub fn now_millis() -> UnixMillis {
 pub fn cluster_now(state: &ClusterState) -> UnixMillis {
     now_millis().max(state.now())
 }
+
+/// Returns the time since this machine's boot. All its processes agree on it, and it runs on in a suspension.
+pub fn since_boot() -> std::time::Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().unwrap_or_default()
+}

@@ -95,6 +95,8 @@ pub struct KubernetesStatus {
     pub cordoned: BTreeSet<NodeName>,
     /// On a control-plane node: the Nodes that are under pressure, and what each lacks.
     pub shortages: BTreeMap<NodeName, &'static str>,
+    /// On a control-plane node: the members that have vanished together with too many others.
+    pub mass_failure: BTreeSet<NodeId>,
     /// `None` on a worker, and until the controller of the manifests runs.
     pub manifests: Option<PartStatus>,
     /// The same for the charts.
@@ -305,6 +307,10 @@ impl StatusWriter {
 
     pub fn set_has_listed_nodes(&self, has_listed: bool) {
         self.set(|node| &mut node.kubernetes.has_listed_nodes, has_listed);
+    }
+
+    pub fn set_mass_failure(&self, vanished: BTreeSet<NodeId>) {
+        self.set(|node| &mut node.kubernetes.mass_failure, vanished);
     }
 
     pub fn set_unschedulable(

@@ -4,6 +4,7 @@
 
 mod config;
 pub mod controllers;
+pub mod fencing;
 pub mod history;
 mod kubernetes;
 mod other_clusters;
@@ -41,6 +42,7 @@ pub use telemetry::{LogDestinationStatus, TelemetryStatus};
 pub use units::{PublishedUnit, UnitCertificate, UnitStatusWriter};
 
 use self::controllers::ControllerStatuses;
+use self::fencing::FencingStatus;
 use self::shutdown::ClusterShutdown;
 use crate::raft::RaftGroup;
 
@@ -90,6 +92,7 @@ pub struct NodeStatus {
     pub telemetry: TelemetryStatus,
     pub controllers: ControllerStatuses,
     pub cluster_shutdown: ClusterShutdown,
+    pub fencing: FencingStatus,
 }
 
 impl NodeStatus {
@@ -161,6 +164,7 @@ impl StatusWriter {
             telemetry: TelemetryStatus::default(),
             controllers: ControllerStatuses::default(),
             cluster_shutdown: ClusterShutdown::default(),
+            fencing: FencingStatus::default(),
         };
         Self { node: watch::Sender::new(node), addresses: watch::Sender::new(addresses) }
     }
@@ -318,6 +322,10 @@ pub struct StatusReader {
 impl StatusReader {
     pub(crate) fn cluster_shutdown(&self) -> ClusterShutdown {
         self.get(|node| node.cluster_shutdown.clone())
+    }
+
+    pub(crate) fn fencing(&self) -> FencingStatus {
+        self.get(|node| node.fencing.clone())
     }
 
     /// Returns true on a worker that knows its cluster to have at least this feature level.

@@ -18,16 +18,17 @@ use bytes::BytesMut;
 use futures::{Stream, StreamExt as _, stream};
 use muster_messages::hello::ProveReply;
 use muster_messages::node::{
-    CheckHealthReply, CheckHealthRequest, CheckProofRequest, CheckQuorumReply, CheckQuorumRequest,
-    ClusterView, ConfirmMembershipReply, ConfirmMembershipRequest, DescribeReleaseReply,
-    DescribeReleaseRequest, DisruptReply, DisruptRequest, FetchAuditReply, FetchAuditRequest,
-    FetchConfigReply, FetchConfigRequest, FetchReleaseChunkReply, FetchReleaseChunkRequest,
-    ForwardReply, ForwardRequest, HistoryMark, JoinKubernetesReply, JoinKubernetesRequest,
-    LeaseAddressReply, LeaseAddressRequest, NotLeader, PodChanges, PreVoteReply, ProbeMachineReply,
-    ProbeMachineRequest, ProposeReply, ProposeRequest, RaftMessage, ReadIndexReply,
-    ReadIndexRequest, RecordEventReply, RecordEventRequest, ReportReply, ReportRequest,
-    RequestSlotReply, RequestSlotRequest, SignedProgress, SnapshotChunk, WatchPodsRequest,
-    WatchRequest, check_quorum_reply, propose_reply, read_index_reply,
+    BeatReply, BeatRequest, CheckHealthReply, CheckHealthRequest, CheckProofRequest,
+    CheckQuorumReply, CheckQuorumRequest, ClusterView, ConfirmMembershipReply,
+    ConfirmMembershipRequest, DescribeReleaseReply, DescribeReleaseRequest, DisruptReply,
+    DisruptRequest, FetchAuditReply, FetchAuditRequest, FetchConfigReply, FetchConfigRequest,
+    FetchReleaseChunkReply, FetchReleaseChunkRequest, ForwardReply, ForwardRequest, HistoryMark,
+    JoinKubernetesReply, JoinKubernetesRequest, LeaseAddressReply, LeaseAddressRequest, NotLeader,
+    PodChanges, PreVoteReply, ProbeMachineReply, ProbeMachineRequest, ProposeReply, ProposeRequest,
+    RaftMessage, ReadIndexReply, ReadIndexRequest, RecordEventReply, RecordEventRequest,
+    ReportBootReply, ReportBootRequest, ReportReply, ReportRequest, RequestSlotReply,
+    RequestSlotRequest, SignedProgress, SnapshotChunk, TestifyReply, TestifyRequest,
+    WatchPodsRequest, WatchRequest, check_quorum_reply, propose_reply, read_index_reply,
 };
 use muster_release::Digest;
 use muster_services::node::node_server::Node;
@@ -44,6 +45,7 @@ use view_stream::{ViewCache, Watcher, while_in_group};
 use super::hello::{claim_for_first_contact, redirect_for, token_validity};
 use crate::api::local::NodeCalls;
 use crate::disruption::participant::Participant;
+use crate::fencing;
 use crate::history::witness;
 use crate::kubernetes::{failover, policy_pods};
 use crate::process::clock;
@@ -85,6 +87,7 @@ enum LimitedCall {
     WatchPods,
     RecordEvent,
     Witness,
+    ReportBoot,
 }
 
 /// A stream of replies.
@@ -114,7 +117,7 @@ impl NodeService {
             rate_limiter: Arc::new(Mutex::new(RateLimiter::new(
                 REPORT_BURST,
                 REPORT_INTERVAL,
-                9 * muster_state::limits::MAX_MEMBERS,
+                10 * muster_state::limits::MAX_MEMBERS,
             ))),
             stream_limiter: ConcurrencyLimiter::per_key(MAX_STREAMS),
             view_cache: Arc::default(),
@@ -288,10 +291,37 @@ impl Node for NodeService {
         request: Request<ProbeMachineRequest>,
     ) -> Result<Response<ProbeMachineReply>, Status> {
         RpcCaller::of(&request)?.require_control_plane()?;
-        let node = NodeId::try_from(request.get_ref().node.as_slice())
-            .map_err(|_| Status::invalid_argument("no id of a node"))?;
-        let is_silent = failover::is_silent(&self.node, &node).await;
+        let node = parse_node(&request.get_ref().node)?;
+        let is_silent = failover::probe::is_silent(&self.node, &node).await;
         Ok(Response::new(ProbeMachineReply { is_silent }))
+    }
+
+    async fn report_boot(
+        &self,
+        request: Request<ReportBootRequest>,
+    ) -> Result<Response<ReportBootReply>, Status> {
+        let node = RpcCaller::of(&request)?.node_id;
+        self.limit_rate(node, LimitedCall::ReportBoot)?;
+        let group = self.group().await?;
+        Box::pin(fencing::records::answer(&group, node, request.into_inner()))
+            .await
+            .map(Response::new)
+    }
+
+    async fn beat(&self, request: Request<BeatRequest>) -> Result<Response<BeatReply>, Status> {
+        let node = RpcCaller::of(&request)?.node_id;
+        Ok(Response::new(fencing::witness::answer_beat(&self.node, node, request.get_ref())))
+    }
+
+    async fn testify(
+        &self,
+        request: Request<TestifyRequest>,
+    ) -> Result<Response<TestifyReply>, Status> {
+        RpcCaller::of(&request)?.require_control_plane()?;
+        let TestifyRequest { node, record } = request.get_ref();
+        let testimony =
+            fencing::witness::testify(&self.node, &parse_node(node)?, LogIndex(*record));
+        Ok(Response::new(fencing::witness::testimony_message(testimony)))
     }
 
     async fn report(
@@ -571,6 +601,10 @@ impl Node for NodeService {
             .await
             .map(Response::new)
     }
+}
+
+fn parse_node(id: &[u8]) -> Result<NodeId, Status> {
+    NodeId::try_from(id).map_err(|_| Status::invalid_argument("no id of a node"))
 }
 
 /// Reads an observation of a member about itself.

@@ -1,4 +1,4 @@
-//! Operator calls that cordon, uncordon and drain a node. The node that takes the call makes the requests to the API
+//! Operator calls that cordon, uncordon, drain and fence a node. The node that takes the call makes the requests to the API
 //! of Kubernetes, so the node that it is about may be down.
 
 use std::time::Duration;
@@ -85,6 +85,14 @@ impl OperatorContext {
             Ok(Box::pin(drain.next()).await?.map(|reply| (reply, drain)))
         });
         Ok(action.finish_with(Box::pin(replies)))
+    }
+
+    pub(super) async fn fence_node(
+        &self,
+        caller: &CallContext,
+        request: wire::FenceNodeRequest,
+    ) -> Result<wire::FenceNodeReply, Status> {
+        Ok(Box::pin(self.operations.fence_node(caller, &request)).await?)
     }
 
     /// Finds the node of a call, and records the action.

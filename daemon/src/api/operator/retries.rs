@@ -70,7 +70,9 @@ const fn effect(method: OperatorMethod) -> Option<Effect> {
         | M::EtcdDefrag
         | M::AbortEtcdRestore
         | M::EtcdForfeitLeadership => Some(Effect::Action),
-        M::RemoveNode | M::RestoreEtcd | M::SetStandby | M::ResumeGitOps => Some(Effect::Steps),
+        M::RemoveNode | M::RestoreEtcd | M::SetStandby | M::FenceNode | M::ResumeGitOps => {
+            Some(Effect::Steps)
+        }
         M::StartRollout | M::StartPrivilegedRollout | M::DrainNode | M::ChangeRole => {
             Some(Effect::ByHandler)
         }

@@ -14,7 +14,6 @@ use muster_types::error::chain;
 use muster_types::kubernetes::{CONTROLLER_MANAGER, KUBELET, SCHEDULER};
 use muster_types::text::sanitize;
 use muster_units::units::UnitName;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -22,6 +21,7 @@ use tracing::{info, warn};
 
 use crate::machine::hooks::HookProgram;
 use crate::membership::node_reset::driver_action;
+use crate::process::clock::since_boot;
 use crate::status::shutdown::{ClusterShutdown, SWITCH_ON_TIME, Schedule, ShutdownState};
 use crate::status::{LocalNode, NodeStatus};
 
@@ -250,8 +250,4 @@ fn stop_first_units(node: &LocalNode) {
 
 fn time_left(Schedule(ends): Schedule, number: usize) -> Duration {
     ends[number].saturating_sub(since_boot())
-}
-
-fn since_boot() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
 }

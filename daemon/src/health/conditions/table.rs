@@ -13,7 +13,7 @@ use crate::health::blocked_ports::{blocked_for_workers, blocked_ports, mtu_holes
 use crate::health::finding::{RuleOutcome, found};
 use crate::health::inputs::{HealthInputs, InputCost};
 use crate::health::{
-    addons, backups, charts, checks, etcd, history, rollouts, secrets, self_management,
+    addons, backups, charts, checks, etcd, failover, history, rollouts, secrets, self_management,
     time_sources, traffic, warnings,
 };
 
@@ -328,6 +328,42 @@ pub(super) const CONDITIONS: &[Condition] = &[
         reads: &[Nodes],
         next: "",
         rule: secrets::workers_with_secrets,
+    },
+    Condition {
+        id: "waiting-pods",
+        name: "no pod waits for a dead machine",
+        severity: Warning,
+        scope: Kubernetes,
+        reads: &[Probe],
+        next: "node fence NODE",
+        rule: failover::waiting_pods,
+    },
+    Condition {
+        id: "mass-failure",
+        name: "few machines have vanished at once",
+        severity: Warning,
+        scope: Kubernetes,
+        reads: &[Memory],
+        next: "members",
+        rule: failover::mass_failure,
+    },
+    Condition {
+        id: "fences",
+        name: "no node is fenced",
+        severity: Warning,
+        scope: Kubernetes,
+        reads: &[State],
+        next: "describe NODE",
+        rule: failover::fences,
+    },
+    Condition {
+        id: "fencing",
+        name: "machines with machine.fencing can fence themselves",
+        severity: Warning,
+        scope: AnyNode(failover::has_fencing),
+        reads: &[Nodes],
+        next: "logs musterd -n NODE",
+        rule: failover::unarmed,
     },
     Condition {
         id: "standby",

@@ -295,9 +295,17 @@ fn after_a_removal(replica: &TestReplica) -> ClusterState {
     replica.state
 }
 
-/// The others warn only with a rollout, or with a bucket.
+/// The others warn only with a rollout, with a bucket, or at feature level 7.
 fn is_due_at_once(id: &str) -> bool {
-    !id.starts_with("rollout-") && id != "backup-key"
+    !id.starts_with("rollout-") && !["backup-key", "fences"].contains(&id)
+}
+
+fn unsound_addons() -> AddonReports {
+    let stuck = StuckNode { name: "node-1".to_owned(), reason: String::new(), runs_pods: true };
+    let [workloads, apis] = [(); 2].map(|()| Ok(vec![String::new()]).into());
+    let stuck_nodes = Ok(vec![stuck]).into();
+    let waiting_pods = Ok(vec![("node-2".parse().unwrap(), vec!["a/db-0".to_owned()])]).into();
+    AddonReports { workloads, apis, stuck_nodes, waiting_pods, is_late: false }
 }
 
 #[test]
@@ -346,6 +354,7 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         etcd_rejection: "MemberAdd: permission denied".to_owned(),
         network_policy: Some(wire::NetworkPolicyStatus { policies: 1, ..Default::default() }),
         lacks_pod_security: true,
+        fencing_problem: "it has no usable watchdog".to_owned(),
         failing_watches: vec!["the nodes: forbidden".to_owned()],
         controllers: vec![failing_controller(30_000)],
         machine_warnings: vec!["swap is on".to_owned()],
@@ -357,16 +366,14 @@ fn each_condition_is_found_and_a_sound_cluster_has_none() {
         snapshots: Some(wire::SavedSnapshots { problem: "full".to_owned(), ..Default::default() }),
         ..node(1, 1 << 30)
     };
-    let stuck = StuckNode { name: "node-1".to_owned(), reason: String::new(), runs_pods: true };
-    let [workloads, apis] = [(); 2].map(|()| Ok(vec![String::new()]).into());
-    let addons =
-        AddonReports { workloads, apis, stuck_nodes: Ok(vec![stuck]).into(), is_late: false };
     let unsound = HealthInputs {
         nodes: vec![old, node(5_000, 4 << 30)],
         etcd: Some(vec![member(1, 7 << 30, "3.4.23"), member(5_000, 1, "3.5.16")]),
-        probes: HealthProbes { addons, ..listed("other") },
+        probes: HealthProbes { addons: unsound_addons(), ..listed("other") },
         now: replica.state.now().saturating_add(Duration::from_hours(3_600 * 24)),
         cordoned: ["node-1".parse().unwrap()].into(),
+        silent: [id(8), id(9)].into(),
+        mass_failure: [id(8), id(9)].into(),
         ..inputs(&exposed)
     };
     for row in CONDITIONS.iter().filter(|c| c.severity == Severity::Warning && c.id != FALLBACK) {

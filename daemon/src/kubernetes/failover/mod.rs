@@ -1,9 +1,13 @@
-//! Takes a dead node out of its Services, long before Kubernetes notices it.
+//! Takes a dead node out of its Services and moves its stateless pods, long before Kubernetes notices it.
 //!
 //! Gossip only raises the question, because it also misses a `musterd` that restarts or hangs. The answer comes from the
 //! machine's kernel, which a majority of the voters must have asked in vain. In any doubt, the node is left to Kubernetes.
 
 pub(super) mod baseline;
+pub(super) mod fences;
+pub(super) mod mass_failure;
+pub(crate) mod probe;
+mod testimonies;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,18 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use muster_gossip::{LivenessState, LivenessView};
-use muster_kubernetes::api::nodes::KubernetesNode;
+use muster_kubernetes::api::dead_taints::DeadTaints;
+use muster_kubernetes::api::nodes::{self, KubernetesNode};
 use muster_kubernetes::api::watch::{WatchCache, WatchedObjects};
-use muster_kubernetes::api::{ApiError, KubernetesApiClient, dead_node};
-use muster_kubernetes::network::{MACHINE_PROBE_TIME, MachineProbe, probe_machine};
+use muster_kubernetes::api::{ApiError, KubernetesApiClient, dead_endpoints, dead_pods};
 use muster_kubernetes::spec::{KeyFile, SpecReceiver};
-use muster_messages::node::{CheckHealthRequest, ProbeMachineRequest};
+use muster_messages::node::CheckHealthRequest;
 use muster_services::node::node_client::NodeClient;
 use muster_state::command::RecordEvent;
-use muster_state::feature_level::FAST_FAILOVER;
+use muster_state::feature_level::{FAST_FAILOVER, FENCING};
 use muster_state::{ClusterState, Command, ObservedEvent};
 use muster_types::error::chain;
 use muster_types::{NodeId, NodeName};
@@ -32,7 +34,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use self::baseline::{Baseline, machine_address};
-use self::verdict::{Tally, is_mass_failure};
+use self::probe::{CALL_TIMEOUT, is_gone};
 use crate::config::agreed;
 use crate::controller::{Controller, UNTIL_CHANGED, next_result};
 use crate::process::clock;
@@ -45,15 +47,6 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a probe that has not ended the matter. A machine that answers may still go off.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time for a call to another node, on top of its work.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns true if this node hears nothing from the machine of a member.
-pub(crate) async fn is_silent(own: &LocalNode, node: &NodeId) -> bool {
-    let Some(address) = machine_address(&own.trust.borrow(), node) else { return false };
-    probe_machine(address).await == MachineProbe::Silent
-}
-
 /// What the controller shares with the tasks that follow one missing member each.
 #[derive(Clone)]
 pub(super) struct Failover {
@@ -63,8 +56,6 @@ pub(super) struct Failover {
     pub(super) nodes: WatchCache<KubernetesNode>,
     pub(super) specs: SpecReceiver,
     pub(super) baseline: Baseline,
-    /// True while so many ready Nodes are missing that the network is the likelier cause.
-    pub(super) is_mass_failure: watch::Sender<bool>,
 }
 
 pub(super) struct FailoverController {
@@ -101,12 +92,6 @@ impl Controller for FailoverController {
         }
         let mut missing = self.failover.missing();
         missing.retain(|(_, name)| self.failover.is_ready(name));
-        let ready = self.nodes.borrow().iter().flatten().filter(|(_, it)| it.is_ready()).count();
-        let are_too_many = is_mass_failure(missing.len(), ready);
-        self.failover.is_mass_failure.send_replace(are_too_many);
-        if are_too_many {
-            bail!("{} nodes have vanished at once, so their pods stay", missing.len());
-        }
         for (node, name) in missing {
             if self.followed.insert(node) {
                 let follower = self.failover.clone().follow(node, name, self.errors.clone());
@@ -157,12 +142,16 @@ impl Failover {
                 continue;
             }
             // A suspicion starts the probes, so they overlap with the time in which it may be refuted.
-            if Box::pin(self.is_gone(node)).await {
+            let verdict = Box::pin(is_gone(&self.own, &self.group, node)).await;
+            if verdict == Some(true) && self.is_dead(&node) {
                 // An earlier leader may have taken its pods out already.
                 was_gone = true;
-                match Box::pin(self.withdraw(&mut client, node, &name)).await {
-                    Ok(pods) => {
-                        is_done = pods.left == 0;
+                let withdrawn = Box::pin(self.withdraw(&mut client, node, &name)).await;
+                let moved = Box::pin(self.move_pods(&mut client, node, &name)).await;
+                match withdrawn.and_then(|pods| Ok(pods.left + moved?)) {
+                    // The scheduler may have placed a successor there before it saw the taint.
+                    Ok(open) => {
+                        is_done = open == 0;
                         errors.send_modify(|errors| drop(errors.remove(&node)));
                     }
                     Err(error) => {
@@ -178,7 +167,7 @@ impl Failover {
         }
         // Otherwise its kubelet puts the pods back: a new one at once, any other within 10 s of its next list.
         if was_gone && self.is_ready(&name) && self.has_run_since(node, since).await {
-            let restored = dead_node::restore_pods(&mut client, &name, clock::now_millis());
+            let restored = dead_endpoints::restore_pods(&mut client, &name, clock::now_millis());
             match Box::pin(restored).await {
                 Ok(0) => {}
                 Ok(pods) => {
@@ -196,14 +185,11 @@ impl Failover {
         client: &mut KubernetesApiClient,
         node: NodeId,
         name: &NodeName,
-    ) -> Result<dead_node::WithdrawnPods, ApiError> {
-        let is_dead = || {
-            let state = self.liveness.borrow().get(&node).map(|seen| seen.state);
-            state == Some(LivenessState::Down) && self.may_withdraw(&node)
-        };
+    ) -> Result<dead_endpoints::WithdrawnPods, ApiError> {
+        let is_dead = || self.is_dead(&node);
         let missing = self.missing().into_iter().map(|(_, name)| name).collect();
         let now = clock::now_millis();
-        let pods = dead_node::withdraw_pods(client, (name, &missing), is_dead, now).await?;
+        let pods = dead_endpoints::withdraw_pods(client, (name, &missing), is_dead, now).await?;
         if pods.withdrawn > 0 {
             info!(node = %name, ?pods, "a machine is gone; its pods leave their Services");
             let pods = pods.withdrawn.to_string();
@@ -212,29 +198,27 @@ impl Failover {
         Ok(pods)
     }
 
-    /// Lets the voters probe a machine.
-    async fn is_gone(&self, node: NodeId) -> bool {
-        let me = self.group.me();
-        let voters = self.group.voters();
-        let mut probes = FuturesUnordered::new();
-        for voter in voters.iter().copied().filter(|voter| *voter != node) {
-            probes.push(async move {
-                if voter == me {
-                    return Some((voter, is_silent(&self.own, &node).await));
-                }
-                let mut client = NodeClient::new(self.own.endpoint.channel(voter));
-                let reply = client.probe_machine(ProbeMachineRequest { node: node.to_vec() });
-                let reply = timeout(MACHINE_PROBE_TIME + CALL_TIMEOUT, reply).await.ok()?.ok()?;
-                Some((voter, reply.get_ref().is_silent))
-            });
+    /// Keeps new pods away from the machine, and deletes those that may run twice. Returns their number.
+    async fn move_pods(
+        &self,
+        client: &mut KubernetesApiClient,
+        node: NodeId,
+        name: &NodeName,
+    ) -> Result<usize, ApiError> {
+        let state = self.group.state();
+        let mut disrupted = state.rollout().into_iter().flat_map(|rollout| rollout.disrupted());
+        // An older leader would never remove the taint. A rollout expects its node back.
+        if state.feature_level() < FENCING || disrupted.any(|holder| holder.node == node) {
+            return Ok(0);
         }
-        let mut tally = Tally::new(me, voters);
-        while let Some(vote) = probes.next().await {
-            if let Some(verdict) = vote.and_then(|(voter, is_silent)| tally.add(voter, is_silent)) {
-                return verdict;
-            }
+        let mut object = client.get(&format!("{}/{name}", nodes::PATH)).await?;
+        DeadTaints { is_gone: true, ..DeadTaints::of(&object) }.set(client, &mut object).await?;
+        let pods = dead_pods::move_stateless(client, name, || self.is_dead(&node)).await?;
+        if pods > 0 {
+            info!(node = %name, pods, "a machine is gone; its stateless pods move");
+            self.record(node, ObservedEvent::PodsMoved { pods: pods.to_string() }).await;
         }
-        false
+        Ok(pods)
     }
 
     /// Returns true if a member's `musterd` has not restarted, and so neither has its machine.
@@ -260,9 +244,21 @@ impl Failover {
 
     fn may_withdraw(&self, node: &NodeId) -> bool {
         let address = machine_address(&self.own.trust.borrow(), node);
-        !*self.is_mass_failure.borrow()
+        !self.is_mass_failure()
             && address.is_some_and(|address| self.baseline.has_answered(node, address))
             && self.is_enabled()
+    }
+
+    fn is_dead(&self, node: &NodeId) -> bool {
+        self.liveness_of(node) == Some(LivenessState::Down) && self.may_withdraw(node)
+    }
+
+    fn is_mass_failure(&self) -> bool {
+        self.own.status.get(|node| !node.kubernetes.mass_failure.is_empty())
+    }
+
+    fn liveness_of(&self, node: &NodeId) -> Option<LivenessState> {
+        self.liveness.borrow().get(node).map(|seen| seen.state)
     }
 
     fn missing(&self) -> Vec<(NodeId, NodeName)> {
@@ -277,9 +273,11 @@ impl Failover {
     }
 
     fn is_ready(&self, name: &NodeName) -> bool {
-        let nodes = self.nodes.borrow();
-        let key = (String::new(), name.to_string());
-        nodes.as_ref().and_then(|nodes| nodes.get(&key)).is_some_and(KubernetesNode::is_ready)
+        self.node(name).is_some_and(|node| node.is_ready())
+    }
+
+    fn node(&self, name: &NodeName) -> Option<KubernetesNode> {
+        self.nodes.borrow().as_ref()?.get(&(String::new(), name.to_string())).cloned()
     }
 }
 

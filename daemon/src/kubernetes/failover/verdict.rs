@@ -1,6 +1,6 @@
 //! Decisions on a missing machine. No I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::NodeId;
 
@@ -8,8 +8,21 @@ use muster_types::NodeId;
 const MAX_MISSING: usize = 64;
 
 /// Returns true if so many of the ready Nodes have vanished that the network or the control plane is the likelier cause.
-pub(super) fn is_mass_failure(missing: usize, ready: usize) -> bool {
+fn is_mass_failure(missing: usize, ready: usize) -> bool {
     missing > (ready / 3).clamp(1, MAX_MISSING)
+}
+
+/// Returns the members of a mass failure; none if there is none. `missing` says for each whether its Node is ready, and
+/// `ready` counts all such Nodes. A member of the failure `before` stays in it when Kubernetes notices its loss.
+pub(super) fn mass_failure(
+    before: &BTreeSet<NodeId>,
+    missing: &BTreeMap<NodeId, bool>,
+    ready: usize,
+) -> BTreeSet<NodeId> {
+    let vanished = missing.iter().filter(|(node, is_ready)| **is_ready || before.contains(node));
+    let noticed = vanished.clone().filter(|(_, is_ready)| !**is_ready).count();
+    let vanished: BTreeSet<_> = vanished.map(|(node, _)| *node).collect();
+    if is_mass_failure(vanished.len(), ready + noticed) { vanished } else { BTreeSet::new() }
 }
 
 /// The probes of one machine by the voters. One that does not reply abstains.
@@ -59,6 +72,23 @@ mod tests {
             let mut tally = Tally::new(id(1), (1..=voters).map(id).collect());
             let verdict = votes.iter().find_map(|(voter, vote)| tally.add(id(*voter), *vote));
             assert_eq!(verdict, expected, "{voters}: {votes:?}");
+        }
+    }
+
+    #[test]
+    fn a_mass_failure_lasts_until_its_machines_return_and_a_machine_that_has_long_been_off_is_in_none()
+     {
+        let mut members = BTreeSet::new();
+        for (missing, ready, expected) in [
+            (&[(1, false), (2, true)][..], 4, 0),
+            (&[(1, false), (2, true), (3, true)], 4, 2),
+            (&[(1, false), (2, false), (3, false)], 2, 2),
+            (&[(1, false), (2, false)], 3, 0),
+        ] {
+            let missing =
+                missing.iter().map(|(number, is_ready)| (id(*number), *is_ready)).collect();
+            members = mass_failure(&members, &missing, ready);
+            assert_eq!(members.len(), expected, "{missing:?}");
         }
     }
 

@@ -3,10 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_gossip::LivenessState;
+use muster_kubernetes::api::dead_pods::FencePlan;
 use muster_kubernetes::api::{KubernetesApiClient, addons};
 use muster_messages::operator as wire;
 use muster_state::ClusterState;
 use muster_types::error::chain;
+use muster_types::{NodeId, NodeName};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -19,6 +22,9 @@ use crate::operations::context::{Caller, Operations};
 
 /// Time limit for the API, if the caller waits that long. A busy API server must not make `health` fail.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Missing members whose pods one call lists.
+const MAX_MISSING: usize = 16;
 
 impl Operations {
     pub(crate) async fn addon_reports(
@@ -35,12 +41,34 @@ impl Operations {
         };
         let limit = caller.shorten(API_TIMEOUT);
         let is_late = AtomicBool::new(false);
-        let (workloads, apis, stuck_nodes) = tokio::join!(
+        let (workloads, apis, stuck_nodes, waiting_pods) = tokio::join!(
             within(limit, &is_late, Box::pin(self.unready_workloads(state))),
             within(limit, &is_late, Box::pin(apis)),
-            within(limit, &is_late, Box::pin(stuck_nodes))
+            within(limit, &is_late, Box::pin(stuck_nodes)),
+            within(limit, &is_late, Box::pin(self.waiting_pods(state)))
         );
-        AddonReports { workloads, apis, stuck_nodes, is_late: is_late.into_inner() }
+        AddonReports { workloads, apis, stuck_nodes, waiting_pods, is_late: is_late.into_inner() }
+    }
+
+    async fn waiting_pods(
+        &self,
+        state: &ClusterState,
+    ) -> Result<Vec<(NodeName, Vec<String>)>, String> {
+        let liveness = self.liveness();
+        let is_missing = |id: &NodeId| {
+            let seen = liveness.get(id).map(|seen| seen.state);
+            matches!(seen, Some(LivenessState::Down | LivenessState::Unknown))
+        };
+        let missing =
+            state.members().filter(|it| is_missing(&it.id) && !state.fences().contains_key(&it.id));
+        let names: Vec<_> = missing.map(|member| member.name.clone()).take(MAX_MISSING).collect();
+        let mut waiting = Vec::new();
+        for name in names {
+            let plan = FencePlan::read(&mut self.local_api()?, &name).await;
+            waiting.push((name, plan.map_err(|error| failed(&error))?.released));
+        }
+        waiting.retain(|(_, pods)| !pods.is_empty());
+        Ok(waiting)
     }
 
     async fn unready_workloads(&self, state: &ClusterState) -> Result<Vec<String>, String> {

@@ -1,0 +1,126 @@
+//! The guard: a process that feeds the watchdog until the deadline in a file. It runs only while the machine promises a
+//! reset, and outlives a crash of `musterd`. `musterd` cannot feed the watchdog itself: closing the device feeds it, so a
+//! loop of crashes would keep the machine running.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use muster_files::{PRIVATE_MODE, replace};
+use muster_types::error::chain;
+use muster_types::{LogIndex, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::watchdog::Watchdog;
+use crate::process::clock::since_boot;
+
+/// The only argument with which `musterd` is the guard.
+pub const ARGUMENT: &str = "fence-guard";
+
+/// Has what holds for one boot.
+pub(super) const DIRECTORY: &str = "/run/muster-fencing";
+
+/// The guard holds a lock on this file.
+pub(super) const LOCK: &str = "guard.lock";
+
+const ORDER: &str = "guard.json";
+
+const FEED_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What the guard is to do, and what the next `musterd` needs to go on with the beats.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct GuardOrder {
+    pub(super) record: LogIndex,
+    pub(super) witnesses: Vec<NodeId>,
+    /// Time since the boot. With `None` the guard stops the watchdog and ends.
+    pub(super) deadline: Option<Duration>,
+    /// The timeout of the watchdog; `None` before the first promise.
+    pub(super) watchdog: Option<Duration>,
+}
+
+impl GuardOrder {
+    pub(super) fn read() -> Result<Self> {
+        Ok(serde_json::from_slice(&std::fs::read(Path::new(DIRECTORY).join(ORDER))?)?)
+    }
+
+    pub(super) fn write(&self) -> Result<()> {
+        Ok(replace(&Path::new(DIRECTORY).join(ORDER), &serde_json::to_vec(self)?, PRIVATE_MODE)?)
+    }
+}
+
+/// Prints one line of JSON, with the timeout of the watchdog or with the reason why there is none.
+pub fn main() -> ExitCode {
+    let opened = open().map_err(|error| chain(&*error));
+    let outcome = opened.as_ref().map(|(_, watchdog)| watchdog.timeout());
+    // If `musterd` has ended meanwhile, the next one finds this process.
+    writeln!(std::io::stdout(), "{}", serde_json::json!(outcome)).ok();
+    let Ok((_lock, watchdog)) = opened else { return ExitCode::FAILURE };
+    if guard(watchdog).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn open() -> Result<(File, Watchdog)> {
+    let lock = File::create(Path::new(DIRECTORY).join(LOCK))?;
+    lock.try_lock().context("another guard runs")?;
+    let watchdog = Watchdog::open()?;
+    take_priority();
+    Ok((lock, watchdog))
+}
+
+/// A deadline may still move once it has passed, as long as the watchdog has not fired.
+fn guard(mut watchdog: Watchdog) -> std::io::Result<()> {
+    loop {
+        match GuardOrder::read().map(|order| order.deadline) {
+            Ok(None) => return watchdog.stop(),
+            Ok(Some(deadline)) if since_boot() < deadline => {
+                watchdog.feed()?;
+                // After a stall, a later end of this process must not add a second late feed.
+                if since_boot() >= deadline {
+                    return Err(std::io::ErrorKind::TimedOut.into());
+                }
+            }
+            Ok(Some(deadline)) if since_boot() > deadline + watchdog.timeout() + FEED_INTERVAL => {
+                watchdog.reset_in_its_place()?;
+            }
+            Ok(Some(_)) | Err(_) => {}
+        }
+        std::thread::sleep(FEED_INTERVAL);
+    }
+}
+
+/// Keeps a busy machine from resetting. None of this is needed for safety, and a cgroup may forbid real-time priority.
+fn take_priority() {
+    rustix::thread::set_name(c"muster-guard").ok();
+    std::fs::write("/proc/self/oom_score_adj", "-1000").ok();
+    rustix::process::setpriority_process(None, -20).ok();
+    #[expect(unsafe_code, reason = "rustix has no call for the scheduling policy")]
+    // SAFETY: zeros are a valid `sched_param`, and it outlives the call. `mlockall` takes no pointer.
+    unsafe {
+        let mut parameters: libc::sched_param = std::mem::zeroed();
+        parameters.sched_priority = 1;
+        libc::sched_setscheduler(0, libc::SCHED_RR, &raw const parameters);
+        libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After a crash, `musterd` may be of another version than the guard.
+    #[test]
+    fn an_order_is_read_as_it_was_written() {
+        let [deadline, watchdog] = [70, 3].map(|seconds| Some(Duration::from_secs(seconds)));
+        let witnesses = vec![muster_state::fixtures::id(2)];
+        let order = GuardOrder { record: LogIndex(9), witnesses, deadline, watchdog };
+        let sample =
+            muster_compat::check("node/fence-guard.json", &serde_json::to_vec(&order).unwrap());
+        let read: GuardOrder = serde_json::from_slice(&sample).unwrap();
+        assert_eq!(
+            (read.record, read.witnesses, read.deadline),
+            (order.record, order.witnesses, deadline)
+        );
+    }
+}
