@@ -370,6 +370,11 @@ impl LabCluster {
     /// Kills a machine, and starts it with another boot id.
     pub fn reboot(&mut self, name: &str) -> Result<()> {
         self.kill(name)?;
+        self.boot(name)
+    }
+
+    /// Starts a machine that is off, with another boot id.
+    pub fn boot(&mut self, name: &str) -> Result<()> {
         std::fs::write(
             self.node(name).host.dir().join("boot_id"),
             std::fs::read("/proc/sys/kernel/random/uuid")?,

@@ -11,6 +11,7 @@ pub mod cluster_id_on_disk;
 pub mod coredns;
 pub mod ctl;
 pub mod ctl_checks;
+pub mod database;
 pub mod disk_images;
 pub mod dns;
 pub mod documented_steps;

@@ -1,10 +1,12 @@
-//! A dead node leaves its Services, and no other does. The leases of controllers are handed over.
+//! A dead node leaves its Services and loses its pods, and no other does. The leases of controllers are handed over.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use muster_tests::database::Database;
 use muster_tests::lab::{Lab, run};
+use muster_tests::machines::in_workspace;
 use muster_tests::service_load::{time_of_failures, until_served_by};
 use muster_tests::wait::always;
 use muster_tests::{ClusterPlan, LabCluster, LabHost, eventually, exclusive_scenario, report};
@@ -23,10 +25,12 @@ struct Services {
     kubectl: Kubectl,
     client: LabHost,
     web: SocketAddr,
+    database: Database,
 }
 
 fn start_services(lab: &Lab) -> Result<Services> {
     let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(3).workers(1).kubernetes())?;
+    let database = Database::prepare(lab, cluster.nodes.values().map(|node| &node.host))?;
     cluster.start_all()?;
     let kubectl = until_ready(&cluster)?;
     kubectl.deploy::<2>()?;
@@ -38,19 +42,27 @@ fn start_services(lab: &Lab) -> Result<Services> {
     let client = cluster.node("cp-1").host.clone();
     until_served_by(&client, web, 4)?;
     kubectl.until(&endpoints_of_worker("only"), "true")?;
-    Ok(Services { cluster, kubectl, client, web })
+    Ok(Services { cluster, kubectl, client, web, database })
 }
 
 #[test]
-fn a_dead_machine_leaves_its_services_before_kubernetes_notices_it() {
+fn a_dead_machine_loses_its_stateless_pods_at_once_and_the_others_by_a_fence() {
     exclusive_scenario("failover", |lab| {
-        let Services { mut cluster, kubectl, client, web } = start_services(lab)?;
+        let Services { mut cluster, kubectl, client, web, database } = start_services(lab)?;
+        let others = in_workspace("tests/e2e/kubernetes/dead_pods.yaml");
+        let files =
+            format!("-f {} -f {}", others.display(), database.manifest("worker-1")?.display());
+        kubectl.run(&format!("apply {files}"))?.success()?;
+        until_on_worker(&kubectl, "moves only recreates tolerates web web-db")?;
+        database.until_writers(1)?;
+        cluster.run("node fence worker-1 --yes")?.failure(1)?;
+
         let failures = time_of_failures(&client, web, || {
             isolate(lab, &cluster, &cluster.node("worker-1").host)?;
             cluster.kill("worker-1")?;
-            kubectl.until(&endpoints_of_worker("web"), "false")?;
+            until_on_worker(&kubectl, "only recreates tolerates web-db")?;
             // Kubernetes changes the Node before its pods, so the order proves that Muster has acted.
-            let node = r#"get node worker-1 -o jsonpath={..conditions[?(@.type=="Ready")].status}{.spec.taints}"#;
+            let node = r#"get node worker-1 -o jsonpath={..conditions[?(@.type=="Ready")].status}"#;
             let node = eventually("the Node", || kubectl.run(node)?.success())?;
             ensure!(node == "True", "Kubernetes has noticed the dead Node first: {node}");
             let last = eventually("the other Service", || {
@@ -61,18 +73,76 @@ fn a_dead_machine_leaves_its_services_before_kubernetes_notices_it() {
         })?;
         report(format_args!("requests failed for {failures:?} after the power cut"));
         until_served_by(&client, web, 3)?;
+        kubectl.until("get deployment moves -o jsonpath={.status.readyReplicas}", "1")?;
         eventually("the event", || ensure_events(&cluster, "pods-withdrawn", 1))?;
+        until_on_worker(&kubectl, "only recreates tolerates web-db")?;
+        let waiting = cluster.until_health_check("waiting-pods", "warning")?;
+        ensure!(waiting.detail.contains("default/web-db-0"), "{waiting:?}");
+
+        // Without a terminal, nobody has said that it is off.
+        ensure!(cluster.run("node fence worker-1")?.code != Some(0));
+        ensure_events(&cluster, "fence-node", 0)?;
+        let fenced = cluster.run("node fence worker-1 --yes -o json")?.json()?;
+        ensure!(fenced["staying"].as_array().map(Vec::len) == Some(2), "{fenced}");
+        let successor = database.until_writers(2)?;
+        until_on_worker(&kubectl, "only tolerates")?;
 
         lab.heal()?;
-        cluster.start("worker-1")?;
-        until_served_by(&client, web, 4)
+        cluster.boot("worker-1")?;
+        until_served_by(&client, web, 4)?;
+        kubectl.until("get node worker-1 -o jsonpath={.spec.taints}", "")?;
+        cluster.until_health_check("fences", "ok")?;
+        ensure!(database.writers()?.last() == Some(&successor));
+        Ok(())
+    });
+}
+
+/// Waits until the pods on the worker that nobody has deleted are those of these applications.
+fn until_on_worker(kubectl: &Kubectl, expected: &str) -> Result<()> {
+    eventually("the pods of the worker", || {
+        let listed =
+            kubectl.run("get pods --field-selector=spec.nodeName=worker-1 -o json")?.json()?;
+        let all = listed["items"].as_array().context("no list")?.iter().map(|pod| &pod["metadata"]);
+        let kept = all.filter(|pod| pod["deletionTimestamp"].is_null());
+        let mut pods: Vec<_> =
+            kept.filter_map(|pod| pod["labels"]["app"].as_str().or(pod["name"].as_str())).collect();
+        pods.sort_unstable();
+        ensure!(pods.join(" ") == expected, "{pods:?}");
+        Ok(())
+    })
+}
+
+/// The bug: its pods stayed in their Services until another controller manager had the lease.
+#[test]
+fn the_holder_of_the_lease_leaves_its_services_while_it_has_the_lease() {
+    exclusive_scenario("failover-holder", |lab| {
+        let Services { mut cluster, kubectl, web, .. } = start_services(lab)?;
+        let lease = format!("get lease -n kube-system {MANAGER} -o jsonpath={{..holderIdentity}}");
+        let holder = kubectl.run(&lease)?.success()?;
+        let name = holder.split('.').next().context("no holder")?;
+        let worker = cluster.node("worker-1").host.clone();
+        let kubectl = kubectl.on(&worker);
+        let endpoint = endpoints_of_worker("web").replace("worker-1", name);
+        let failures = time_of_failures(&worker, web, || {
+            isolate(lab, &cluster, &cluster.node(name).host)?;
+            cluster.kill(name)?;
+            kubectl.until(&endpoint, "false")?;
+            let now = eventually("the lease", || kubectl.run(&lease)?.success())?;
+            ensure!(now == holder, "the lease has gone to {now} first");
+            Ok(())
+        })?;
+        report(format_args!("requests failed for {failures:?} after the power cut of the holder"));
+        until_served_by(&worker, web, 3)
     });
 }
 
 #[test]
 fn a_node_stays_in_its_services_unless_its_machine_is_gone_and_failover_is_on() {
     exclusive_scenario("failover-exceptions", |lab| {
-        let Services { mut cluster, kubectl, client, web } = start_services(lab)?;
+        let Services { mut cluster, kubectl, client, web, .. } = start_services(lab)?;
+        // A deleted pod could not be put back.
+        let stays = r#"{"spec":{"strategy":{"rollingUpdate":{"maxSurge":0}}}}"#;
+        kubectl.run(&format!("patch deployment web -p {stays}"))?.success()?;
         a_dead_musterd_is_no_dead_machine(lab, &mut cluster, &kubectl)?;
         until_served_by(&client, web, 4)?;
         kubectl.until(&endpoints_of_worker("only"), "true")?;
@@ -89,6 +159,7 @@ fn a_node_stays_in_its_services_unless_its_machine_is_gone_and_failover_is_on() 
         lab.heal()?;
         eventually("the event", || ensure_events(&cluster, "pods-restored", 1))?;
         signal("-CONT", kubelet)?;
+        kubectl.until("get node worker-1 -o jsonpath={.spec.taints}", "")?;
         until_served_by(&client, web, 4)
     });
 }
@@ -200,18 +271,18 @@ fn ensure_events(cluster: &LabCluster, event: &str, count: usize) -> Result<()> 
     Ok(())
 }
 
-fn isolate(lab: &Lab, cluster: &LabCluster, host: &LabHost) -> Result<()> {
+pub(super) fn isolate(lab: &Lab, cluster: &LabCluster, host: &LabHost) -> Result<()> {
     let all = cluster.nodes.values().map(|node| &node.host);
     lab.partition(&[host], &all.filter(|other| other.name() != host.name()).collect::<Vec<_>>())
 }
 
-fn leader(cluster: &LabCluster) -> Result<&LabHost> {
+pub(super) fn leader(cluster: &LabCluster) -> Result<&LabHost> {
     eventually("a leader", || {
         let status = cluster.members()?;
         Ok(&cluster.nodes.get(status["leader"].as_str().unwrap_or_default()).context("none")?.host)
     })
 }
 
-fn signal(signal: &str, pid: u32) -> Result<()> {
+pub(super) fn signal(signal: &str, pid: u32) -> Result<()> {
     run("kill", &[signal, &pid.to_string()]).map(drop)
 }

@@ -16,6 +16,7 @@ mod dns;
 mod download;
 mod endpoint;
 mod failover;
+mod fencing;
 mod first_kubeconfig;
 mod floating;
 mod gitops;

@@ -4,6 +4,7 @@ mod client;
 mod dns;
 mod endpoint;
 mod gaps;
+mod moves;
 pub(crate) mod objects;
 pub(crate) mod policies;
 mod power_on;

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use hyper::Method;
 use muster_tests::cluster::HEALTHY;
 use muster_tests::ctl::output_of;
+use muster_tests::database::Database;
 use muster_tests::lab::{self, inside};
 use muster_tests::machines::{in_workspace, prepared};
 use muster_tests::service_load::{time_of_failures, until_served_by};
@@ -15,6 +16,7 @@ use muster_tests::{ClusterPlan, Lab, LabCluster, LabHost, eventually};
 use serde_json::{Value, json};
 
 use super::client::Kubeconfig;
+use super::moves::{PATIENCE, SingleReplicas};
 use crate::measurement::{Measurement, Samples};
 use crate::peers::kubeadm::{KubeadmCluster, PreloadedDisk};
 use crate::usage::pid_of;
@@ -40,6 +42,7 @@ struct Subject<'a> {
     hosts: Vec<LabHost>,
     operator: LabHost,
     kubeconfig: PathBuf,
+    database: Database,
     /// Time of its first start.
     bootstrap: Duration,
 }
@@ -47,11 +50,20 @@ struct Subject<'a> {
 /// Samples of one of the two.
 #[derive(Default)]
 struct Times {
-    worker_cut: Samples,
-    holder_cut: Samples,
+    worker_cut: CutTimes,
+    holder_cut: CutTimes,
     manager_restart: Samples,
     bootstrap: Samples,
     second_start: Samples,
+}
+
+/// Times from a power cut.
+#[derive(Default)]
+struct CutTimes {
+    last_failure: Samples,
+    /// These two lack the runs in which the application has not answered again.
+    deployment: Samples,
+    database: Samples,
 }
 
 pub(crate) fn run(bench: &mut BenchRun) -> Result<()> {
@@ -62,7 +74,7 @@ pub(crate) fn run(bench: &mut BenchRun) -> Result<()> {
         for (disk, times) in [(Some(&disk), &mut theirs), (None, &mut ours)] {
             let name = if disk.is_some() { "kubeadm" } else { "musterd" };
             say(&format!("recovery: {name}, {time} of {count}"));
-            Subject::start(&Lab::new()?, (1, 1), disk)?.measure_small(times)?;
+            Subject::start(&Lab::new()?, (1, 2), disk)?.measure_small(times)?;
             let lab = Lab::new()?;
             let mut subject = Subject::start(&lab, (3, 0), disk)?;
             times.bootstrap.push_seconds(subject.bootstrap);
@@ -72,22 +84,41 @@ pub(crate) fn run(bench: &mut BenchRun) -> Result<()> {
                 subject.count_false_markings(bench)?;
             }
             let holder = subject.movable_holder()?;
-            times.holder_cut.push_seconds(subject.cut_power(holder, service)?);
+            subject.cut_power(holder, service, &mut times.holder_cut)?;
         }
     }
-    let (tenth, bootstrap) =
-        (theirs.worker_cut.percentile(50) / 10.0, ours.bootstrap.percentile(50));
+    let bootstrap = ours.bootstrap.percentile(50);
     let mut add = |what: &str, of: fn(&Times) -> &Samples, target: Option<(f64, &str)>| {
-        let musterd = Measurement::spread((what, "musterd"), "s", of(&ours), 95);
-        bench.report.add(match target {
-            Some((limit, text)) => musterd.at_most(limit, text),
-            None => musterd,
-        });
-        bench.report.add(Measurement::spread((what, "kubeadm"), "s", of(&theirs), 95));
+        for (name, samples, target) in
+            [("musterd", of(&ours), target), ("kubeadm", of(&theirs), None)]
+        {
+            let measured = if samples.is_empty() {
+                Measurement::one((what, name), "s", PATIENCE.as_secs_f64(), 1)
+                    .note("no answer by then")
+            } else {
+                Measurement::spread((what, name), "s", samples, 95)
+            };
+            bench.report.add(match target {
+                Some((limit, text)) => measured.at_most(limit, text),
+                None => measured,
+            });
+        }
     };
-    let target = Some((tenth.min(5.0), "5 s, and a tenth of kubeadm's"));
-    add("power cut of a worker to the last failed request", |all| &all.worker_cut, target);
-    add("the same for the holder of the leases", |all| &all.holder_cut, Some((20.0, "20 s")));
+    let target = Some((4.0, "4 s"));
+    add(
+        "power cut of a worker to the last failed request",
+        |all| &all.worker_cut.last_failure,
+        target,
+    );
+    add("the same for the holder of the leases", |all| &all.holder_cut.last_failure, target);
+    let what = "power cut of a worker until its Deployment answers";
+    add(what, |all| &all.worker_cut.deployment, Some((15.0, "15 s")));
+    let what = "power cut of the holder of the leases until its Deployment answers";
+    add(what, |all| &all.holder_cut.deployment, Some((20.0, "20 s")));
+    let what = "power cut of a worker until its StatefulSet answers";
+    add(what, |all| &all.worker_cut.database, Some((20.0, "20 s")));
+    let what = "power cut of the holder of the leases until its StatefulSet answers";
+    add(what, |all| &all.holder_cut.database, Some((25.0, "25 s")));
     let what = "planned restart of the controller manager until controllers act";
     add(what, |all| &all.manager_restart, Some((3.0, "3 s")));
     add("3 nodes: first power-on until Ready and controllers act", |all| &all.bootstrap, None);
@@ -116,9 +147,14 @@ impl<'a> Subject<'a> {
             let kubeconfig = operator.dir().join("kubeconfig");
             (Machines::Muster(Box::new(cluster)), hosts, operator, kubeconfig)
         };
-        let mut subject =
-            Self { machines, lab, hosts, operator, kubeconfig, bootstrap: Duration::ZERO };
+        let (database, bootstrap) = (Database::prepare(lab, &hosts)?, Duration::ZERO);
+        let mut subject = Self { machines, lab, hosts, operator, kubeconfig, database, bootstrap };
         subject.bootstrap = subject.power_on(&[])?;
+        if let Machines::Muster(cluster) = &subject.machines {
+            cluster
+                .ctl(&["config", "patch", "--yes", "-p", "machine: {fencing: true}"])?
+                .success()?;
+        }
         Ok(subject)
     }
 
@@ -154,8 +190,7 @@ impl<'a> Subject<'a> {
     fn measure_small(mut self, times: &mut Times) -> Result<()> {
         let service = self.deploy()?;
         times.manager_restart.push_seconds(self.restart_manager()?);
-        times.worker_cut.push_seconds(self.cut_power(1, service)?);
-        Ok(())
+        self.cut_power(1, service, &mut times.worker_cut)
     }
 
     fn start_again(&mut self) -> Result<Duration> {
@@ -212,20 +247,36 @@ impl<'a> Subject<'a> {
         Ok(holder)
     }
 
-    fn cut_power(&mut self, at: usize, service: SocketAddr) -> Result<Duration> {
+    fn cut_power(&mut self, at: usize, service: SocketAddr, times: &mut CutTimes) -> Result<()> {
         let (client, victim) = (&self.hosts[0], &self.hosts[at]);
+        let singles =
+            SingleReplicas::deploy(|line| self.kubectl(line), &self.database, client, victim)?;
         until_served_by(client, service, self.hosts.len())?;
-        time_of_failures(client, service, || {
+        if let Machines::Muster(cluster) = &self.machines {
+            cluster.until_health_check("fencing", "ok")?;
+        }
+        let mut answers = [None; 2];
+        times.last_failure.push_seconds(time_of_failures(client, service, || {
+            let cut = Instant::now();
             // Without power a machine resets no connection.
             victim.script("ip link set eth0 down")?;
             match &mut self.machines {
-                Machines::Muster(cluster) => cluster.kill(victim.name()),
-                Machines::Kubeadm(cluster) => cluster.kill(at),
+                Machines::Muster(cluster) => cluster.kill(victim.name())?,
+                Machines::Kubeadm(cluster) => cluster.kill(at)?,
             }
-        })
+            answers = singles.until_answers(client, cut)?;
+            Ok(())
+        })?);
+        for (samples, time) in [&mut times.deployment, &mut times.database].into_iter().zip(answers)
+        {
+            if let Some(time) = time {
+                samples.push_seconds(time);
+            }
+        }
+        self.database.writers().map(drop)
     }
 
-    /// Counts the withdrawals of pods in a rollout, under loss, and with saturated processors.
+    /// Counts the withdrawals, moves and fences in a rollout, under loss, and with saturated processors.
     fn count_false_markings(&self, bench: &mut BenchRun) -> Result<()> {
         let Machines::Muster(cluster) = &self.machines else { return Ok(()) };
         let span = Duration::from_secs(bench.amount(45, 10).into());
@@ -248,21 +299,24 @@ impl<'a> Subject<'a> {
         })?;
         cluster.until_healthy()?;
         let events = cluster.run("events")?.success()?;
-        let count = u32::try_from(events.matches("pods-withdrawn").count())?;
+        let kinds = ["pods-withdrawn", "pods-moved", "fence-node"];
+        let count = u32::try_from(kinds.iter().flat_map(|kind| events.matches(kind)).count())?;
         let what = "false markings in a rollout, under 20 % loss, and in a rollout with saturated processors";
         let markings = Measurement::one((what, "musterd"), "nodes", count.into(), 3);
         bench.report.add(markings.at_most(0.0, "none"));
         Ok(())
     }
 
+    fn kubectl(&self, line: &str) -> Result<String> {
+        let mut command = self.operator.client(prepared().join("kubectl"));
+        command.arg("--kubeconfig").arg(&self.kubeconfig).args(line.split(' '));
+        command.env("HOME", self.operator.dir()).current_dir(in_workspace("deploy/kubernetes"));
+        output_of(&mut command)?.success()
+    }
+
     /// Runs a pod of the workload on each node. Returns the address of their Service.
     fn deploy(&self) -> Result<SocketAddr> {
-        let kubectl = |line: &str| {
-            let mut command = self.operator.client(prepared().join("kubectl"));
-            command.arg("--kubeconfig").arg(&self.kubeconfig).args(line.split(' '));
-            command.env("HOME", self.operator.dir()).current_dir(in_workspace("deploy/kubernetes"));
-            output_of(&mut command)?.success()
-        };
+        let kubectl = |line: &str| self.kubectl(line);
         kubectl("apply -f web.yaml")?;
         kubectl(&format!("scale deployment web --replicas={}", self.hosts.len()))?;
         let address = kubectl("get service web -o jsonpath={.spec.clusterIP}")?;
