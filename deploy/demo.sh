@@ -9,6 +9,7 @@
 # --upgrade, before --check or alone, also upgrades the cluster under load, first with a release that does not start.
 # --kubernetes, likewise, runs Kubernetes on four machines in namespaces instead, and opens a shell. It needs root.
 # --kubernetes --self-managing lets a Kubernetes object drive four identical machines, and replaces a dead one.
+# --kubernetes --failover cuts the power under a database, and shows the seconds until it answers again.
 # --docker, likewise, runs Kubernetes in four containers, and adds it to your kubeconfig.
 # --os, likewise, boots Muster OS in QEMU, upgrades it, and falls back from a broken image. It needs root.
 # --os --secure uses Secure Boot and an encrypted disk, upgrades, and recovers from a cleared TPM.
@@ -18,7 +19,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 name=demo
-check='' upgrade='' kubernetes='' docker='' os='' secure=() self_managing=()
+check='' upgrade='' kubernetes='' docker='' os='' secure=() scenario=()
 case "${1:-}" in
   --upgrade) upgrade=1 && shift ;;
   --kubernetes) kubernetes=1 && shift ;;
@@ -26,7 +27,7 @@ case "${1:-}" in
   --os) os=1 && shift ;;
 esac
 [[ ! $os || ${1:-} != --secure ]] || { secure=("$1") && shift; }
-[[ ! $kubernetes || ${1:-} != --self-managing ]] || { self_managing=("$1") && shift; }
+[[ ! $kubernetes || ! ${1:-} =~ ^--(self-managing|failover)$ ]] || { scenario=("$1") && shift; }
 # Directory of the key for etcdctl, next to the cluster's directory.
 state=${XDG_STATE_HOME:-}
 [[ $state == /* ]] || state=${HOME:-}/.local/state
@@ -38,7 +39,7 @@ case "${1:-}" in
     rm -rf "$credentials"
     exec "${MUSTER_BIN:-target/debug}/musterctl" cluster destroy "$name"
     ;;
-  *) sed -n '2,16s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  *) sed -n '2,17s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
@@ -62,10 +63,13 @@ muster=$bin/musterctl
 [[ ! $os ]] || exec deploy/os/demo.sh "$bin" "${secure[@]}" "$@"
 if [[ $kubernetes ]]; then
   deploy/kubernetes/prepare.sh
-  ((${#self_managing[@]} == 0)) || deploy/prerequisites.sh docker-registry jq
+  case ${scenario[0]:-} in
+    --self-managing) deploy/prerequisites.sh docker-registry jq ;;
+    --failover) deploy/prerequisites.sh jq ;;
+  esac
   as_root=()
   ((EUID == 0)) || as_root=(sudo)
-  exec "${as_root[@]}" unshare --net --mount deploy/kubernetes/demo.sh "$bin" "${self_managing[@]}" "$@"
+  exec "${as_root[@]}" unshare --net --mount deploy/kubernetes/demo.sh "$bin" "${scenario[@]}" "$@"
 fi
 
 if [[ $check ]]; then
@@ -186,7 +190,7 @@ else
   musterctl token create --role worker  a token for one more machine
   musterctl etcd status
   set -a; . $credentials/etcdctl.env; set +a; etcdctl put hello world
-  kill -9 PID                           PID of cp-1 from 'musterctl cluster show $name'; then 'musterctl members'
+  musterctl cluster power-cut cp-1      then 'musterctl members'; 'musterctl cluster start' boots it again
   ${MUSTER_BIN:+MUSTER_BIN=$bin }deploy/demo.sh --destroy
                                         stops and removes what this demo created, and nothing else
 TEXT

@@ -44,6 +44,7 @@ script demo serial 'binaries' 'the demo with an upgrade under load' 'in_memory d
 script demo-kubernetes serial 'binaries' 'the demo with real Kubernetes' 'in_memory deploy/demo.sh --kubernetes --check'
 script demo-self-managing serial 'binaries' 'the demo of a cluster that follows an object and heals' \
   'in_memory deploy/demo.sh --kubernetes --self-managing --check'
+script demo-failover serial 'binaries' 'the demo of a database that outlives its machine' 'in_memory deploy/demo.sh --kubernetes --failover --check'
 script quick-start serial 'binaries' 'the commands of the quick start' 'in_memory tests/quick-start.sh'
 script install serial 'binaries kubernetes' 'the packages, and the install page in containers and a VM' tests/install.sh
 script demo-docker serial 'binaries' 'the demo with Kubernetes in Docker' 'deploy/demo.sh --docker --check'

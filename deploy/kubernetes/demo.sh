@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # `deploy/demo.sh --kubernetes`, which starts this as root in new network and mount namespaces.
 #
-#   demo.sh BIN [--self-managing] [--check]
+#   demo.sh BIN [--self-managing | --failover] [--check]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-bin=$1 self_managing='' registry=''
-[[ ${2:-} != --self-managing ]] || { self_managing=1 && shift; }
+bin=$1 scenario='' registry=''
+[[ ! ${2:-} =~ ^--(self-managing|failover)$ ]] || { scenario=$2 && shift; }
 check=${2:-} home=$(mktemp -d)
 export HOME=$home MUSTER_CONFIG=$home/config KUBECONFIG=$home/kubeconfig
 export PATH=$bin:$PWD/target/kubernetes:$PATH:/usr/sbin
@@ -26,9 +26,14 @@ trap cleanup EXIT
 # shellcheck source=deploy/show.sh
 . deploy/show.sh
 
-if [[ $self_managing ]]; then
-  # shellcheck source=deploy/kubernetes/self-managing.sh
-  . deploy/kubernetes/self-managing.sh
+if [[ $scenario ]]; then
+  if [[ $scenario == --failover ]]; then
+    # shellcheck source=deploy/kubernetes/failover.sh
+    . deploy/kubernetes/failover.sh
+  else
+    # shellcheck source=deploy/kubernetes/self-managing.sh
+    . deploy/kubernetes/self-managing.sh
+  fi
   [[ $check ]] || PS1='demo# ' bash --norc || true
   exit
 fi
@@ -78,7 +83,7 @@ cat <<TEXT
 Only this shell reaches the cluster; 'exit' removes the cluster. Try
   kubectl get pods -o wide
   musterctl services -n all
-  musterctl restart --watch     every node, one after the other; the pods keep running
-  kill -9 ${machines[2]}        a power cut of cp-3; 'musterctl cluster start' boots it again
+  musterctl restart --watch           every node, one after the other; the pods keep running
+  musterctl cluster power-cut cp-3    'musterctl cluster start' boots it again
 TEXT
 PS1='demo# ' bash --norc || true
