@@ -6,6 +6,7 @@ mod guard;
 pub mod guard_process;
 pub(crate) mod records;
 mod reports;
+mod systemd;
 mod watchdog;
 pub(crate) mod witness;
 

@@ -12,6 +12,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use muster_types::error::chain;
 use rustix::system::{RebootCommand, reboot};
 
+use super::systemd;
+
 /// The timeouts to ask for, in seconds. Some hardware cannot do the first, and each second delays a fence by two.
 const TIMEOUTS: [u32; 3] = [3, 5, 10];
 
@@ -35,6 +37,7 @@ pub(super) struct Watchdog {
     device: File,
     timeout: Duration,
     is_stand_in: bool,
+    is_from_systemd: bool,
 }
 
 impl Watchdog {
@@ -48,7 +51,7 @@ impl Watchdog {
             );
             let device = File::options().write(true).open(STAND_IN)?;
             let timeout = Duration::from_secs(TIMEOUTS[0].into());
-            return Ok(Self { device, timeout, is_stand_in: true });
+            return Ok(Self { device, timeout, is_stand_in: true, is_from_systemd: false });
         }
         if let Ok(watchdog) = Self::open_first() {
             return Ok(watchdog);
@@ -85,8 +88,22 @@ impl Watchdog {
             nowayout.context("cannot read nowayout")?.trim() == "0",
             "it cannot be stopped (nowayout)"
         );
+        if name != Path::new(systemd::DEVICE) {
+            return Self::start(name);
+        }
+        match systemd::take_watchdog().and_then(|()| Self::start(name)) {
+            Ok(watchdog) => Ok(Self { is_from_systemd: true, ..watchdog }),
+            Err(error) => {
+                systemd::return_watchdog()?;
+                Err(error)
+            }
+        }
+    }
+
+    fn start(name: &Path) -> Result<Self> {
         let device = File::options().write(true).open(Path::new("/dev").join(name))?;
-        let mut watchdog = Self { device, timeout: Duration::ZERO, is_stand_in: false };
+        let mut watchdog =
+            Self { device, timeout: Duration::ZERO, is_stand_in: false, is_from_systemd: false };
         match watchdog.configure() {
             Ok(()) => Ok(watchdog),
             Err(error) => {
@@ -128,11 +145,20 @@ impl Watchdog {
     }
 
     pub(super) fn stop(mut self) -> io::Result<()> {
-        self.device.write_all(b"V")
+        self.device.write_all(b"V")?;
+        drop(self.device);
+        if self.is_from_systemd {
+            systemd::return_watchdog().map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 
     /// Reboots without a sync, for hardware that has not fired.
     pub(super) fn reset_in_its_place(&self) -> io::Result<()> {
-        if self.is_stand_in { Ok(()) } else { Ok(reboot(RebootCommand::Restart)?) }
+        if self.is_stand_in {
+            return Ok(());
+        }
+        // reboot(2) comes second: it stops the watchdog, and then waits for each driver while the pods go on.
+        fs::write("/proc/sysrq-trigger", "b").or_else(|_| Ok(reboot(RebootCommand::Restart)?))
     }
 }
