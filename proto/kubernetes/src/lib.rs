@@ -150,7 +150,11 @@ objects! {
         persistent_volume_claim_retention_policy: ClaimRetention,
     }
     PodTemplate { spec: PodPlacement }
-    PodPlacement { node_name: String }
+    PodPlacement { node_name: String, node_selector: Labels, affinity: Affinity }
+    Affinity { node_affinity: NodeAffinity }
+    NodeAffinity { required_during_scheduling_ignored_during_execution: NodeSelector }
+    NodeSelector { node_selector_terms: Vec<NodeSelectorTerm> }
+    NodeSelectorTerm { match_expressions: Vec<LabelRequirement>, match_fields: Vec<LabelRequirement> }
     UpdateStrategy { r#type: String, rolling_update: RollingUpdate }
     RollingUpdate { partition: i64, max_surge: Option<IntOrString> }
     Ordinals { start: i64 }

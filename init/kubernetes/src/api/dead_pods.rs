@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
 use muster_kubernetes_objects::{
-    AnyObject, HostPathSource, IntOrString, Metadata, PersistentVolume, PersistentVolumeClaim, Pod,
-    Reference, Toleration, Volume, Workload,
+    AnyObject, HostPathSource, IntOrString, LabelRequirement, Metadata, PersistentVolume,
+    PersistentVolumeClaim, Pod, PodPlacement, Reference, Toleration, Volume, Workload,
 };
 use muster_types::NodeName;
 use serde_json::json;
@@ -16,7 +16,9 @@ use super::dead_taints::{GONE, OUT_OF_SERVICE};
 
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// The toleration of that taint which Kubernetes gives every pod.
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// The toleration of an unreachable node that Kubernetes gives every pod.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
 
 /// Types of volumes that end with their pod, and that no other pod sees.
@@ -162,8 +164,25 @@ fn allows_two(deployment: &Workload) -> bool {
         Some(IntOrString::String(percent)) => percent.trim_end_matches('%').parse() != Ok(0),
         None => false,
     };
-    let is_pinned = !deployment.spec.template.spec.node_name.is_empty();
-    strategy.r#type == "RollingUpdate" && has_surge && !is_pinned
+    strategy.r#type == "RollingUpdate" && has_surge && !is_pinned(&deployment.spec.template.spec)
+}
+
+/// Returns true if the pods name their only node.
+fn is_pinned(placement: &PodPlacement) -> bool {
+    let names_one = |it: &LabelRequirement| {
+        [HOSTNAME, "metadata.name"].contains(&it.key.as_str())
+            && it.operator == "In"
+            && it.values.len() == 1
+    };
+    let required =
+        &placement.affinity.node_affinity.required_during_scheduling_ignored_during_execution;
+    let has_one_node = match required.node_selector_terms.as_slice() {
+        [term] => term.match_expressions.iter().chain(&term.match_fields).any(names_one),
+        _ => false,
+    };
+    has_one_node
+        || !placement.node_name.is_empty()
+        || placement.node_selector.contains_key(HOSTNAME)
 }
 
 fn reason_to_stay(pod: &Pod) -> Option<StayReason> {
@@ -303,16 +322,24 @@ mod tests {
 
     #[test]
     fn only_a_deployment_that_surges_and_names_no_node_allows_two_copies() {
-        for (kind, surge, node, expected) in [
-            ("RollingUpdate", json!("25%"), "", true),
-            ("RollingUpdate", json!(1), "", true),
-            ("RollingUpdate", json!("0%"), "", false),
-            ("RollingUpdate", json!(0), "", false),
-            ("Recreate", Value::Null, "", false),
-            ("RollingUpdate", json!(1), "worker-1", false),
+        let among = |nodes: &[&str]| {
+            let term =
+                json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": nodes}]});
+            let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+            json!({"affinity": {"nodeAffinity": required}})
+        };
+        for (kind, surge, placement, expected) in [
+            ("RollingUpdate", json!("25%"), json!({}), true),
+            ("RollingUpdate", json!(1), among(&["a", "b"]), true),
+            ("RollingUpdate", json!("0%"), json!({}), false),
+            ("RollingUpdate", json!(0), json!({}), false),
+            ("Recreate", Value::Null, json!({}), false),
+            ("RollingUpdate", json!(1), json!({"nodeName": "a"}), false),
+            ("RollingUpdate", json!(1), json!({"nodeSelector": {HOSTNAME: "a"}}), false),
+            ("RollingUpdate", json!(1), among(&["a"]), false),
         ] {
             let strategy = json!({"type": kind, "rollingUpdate": {"maxSurge": surge}});
-            let spec = json!({"strategy": strategy, "template": {"spec": {"nodeName": node}}});
+            let spec = json!({"strategy": strategy, "template": {"spec": placement}});
             assert_eq!(allows_two(&parse(&json!({"spec": spec})).unwrap()), expected, "{spec}");
         }
     }

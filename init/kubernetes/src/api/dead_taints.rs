@@ -1,7 +1,9 @@
 //! The marks on the Node of a dead machine. Each change applies only to the version of the Node that was read.
 
-use muster_kubernetes_objects::{AnyObject, Condition, Node, Taint};
-use muster_types::UnixMillis;
+use std::time::Duration;
+
+use muster_kubernetes_objects::{AnyObject, Condition, Lease, Node, Taint};
+use muster_types::{NodeName, UnixMillis};
 use serde_json::json;
 
 use super::client::{ApiError, KubernetesApiClient, WriteVerb};
@@ -17,6 +19,9 @@ pub(super) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const VALUE: &str = "muster";
 
 const EFFECT: &str = "NoSchedule";
+
+/// A little more than the time between two renewals of a kubelet's lease.
+pub const LEASE_INTERVAL: Duration = Duration::from_secs(12);
 
 /// Muster's taints of one Node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +72,22 @@ fn is_own(taint: &Taint, key: &str) -> bool {
 
 fn path(node: &Node) -> String {
     format!("/api/v1/nodes/{}", node.metadata.name)
+}
+
+/// Returns true if the kubelet of a Node has renewed its lease within its usual interval. A wrong clock can hide that.
+pub async fn has_renewed_lease(
+    client: &mut KubernetesApiClient,
+    node: &NodeName,
+    now: UnixMillis,
+) -> Result<bool, ApiError> {
+    let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}");
+    let renewed = client
+        .find::<Lease>(&path)
+        .await?
+        .and_then(|it| it.spec.renew_time.parse::<jiff::Timestamp>().ok());
+    let distance =
+        renewed.map(|at| Duration::from_millis(at.as_millisecond().abs_diff(now.as_millis())));
+    Ok(distance.is_some_and(|distance| distance < LEASE_INTERVAL))
 }
 
 /// Does for a fenced Node what Kubernetes does after its grace period. Storage such as Longhorn waits for that.

@@ -65,9 +65,6 @@ fn render(unit: &mut Renderer<'_>) {
         "failSwapOn": false,
         "kubeReserved": {"cpu": cpu, "memory": memory, "pid": "2000"},
         "podPidsLimit": 16_384,
-        // It mounts an attached volume only after its next status. It sends a status only after a change.
-        "nodeStatusUpdateFrequency": "2s",
-        "nodeStatusReportFrequency": "5m",
         // The default is below /usr, which may be read-only.
         "volumePluginDir": "/var/lib/kubelet/volumeplugins",
     });
