@@ -78,7 +78,7 @@ struct StayingPod {
 
 impl Render for FenceReport {
     fn text(&self) -> String {
-        let released = self.released.iter().map(|pod| [pod.clone(), "moves".to_owned()]);
+        let released = self.released.iter().map(|pod| [pod.clone(), "released".to_owned()]);
         let staying =
             self.staying.iter().map(|pod| [pod.name.clone(), format!("stays: {}", pod.reason)]);
         table(["POD", "EFFECT"], released.chain(staying))

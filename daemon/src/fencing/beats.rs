@@ -14,6 +14,7 @@ use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use tonic::Code;
 use tracing::{info, warn};
 
 use super::guard::Guard;
@@ -24,6 +25,9 @@ use crate::status::{LocalNode, NodeLifecycleStage};
 
 /// Time after which a guard that has failed is started again.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// A witness, the beat for it, and its answer.
+type FinishedCall = (NodeId, Beat, Result<BeatAnswer, Code>);
 
 pub(super) struct BeatSender {
     node: Arc<LocalNode>,
@@ -36,7 +40,7 @@ pub(super) struct BeatSender {
     last_record: LogIndex,
     /// The error of the last guard, and the time of the next attempt.
     failure: Option<(String, Instant)>,
-    calls: FuturesUnordered<BoxFuture<'static, (NodeId, Beat, Option<BeatAnswer>)>>,
+    calls: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
 }
 
 impl BeatSender {
@@ -115,9 +119,12 @@ impl BeatSender {
         &mut self,
         witness: NodeId,
         beat: Beat,
-        answer: Option<BeatAnswer>,
+        answer: Result<BeatAnswer, Code>,
     ) -> Result<()> {
-        let Some((lease, answer)) = self.lease.as_mut().zip(answer) else { return Ok(()) };
+        if answer == Err(Code::Unauthenticated) {
+            self.status.own.send_modify(|own| own.was_rejected = true);
+        }
+        let Some((lease, answer)) = self.lease.as_mut().zip(answer.ok()) else { return Ok(()) };
         if answer == BeatAnswer::Refused && beat.record == lease.record() {
             self.needs_record.notify_one();
         }
@@ -142,6 +149,8 @@ impl BeatSender {
                 || self.failure.as_ref().is_none_or(|(_, at)| *at <= Instant::now()));
         if let Some(lease) = &mut self.lease {
             if may_promise && lease.should_promise(since_boot()) {
+                // A stop that begins while the guard starts must wait for the pause.
+                self.status.own.send_modify(|own| own.is_armed = true);
                 let guard = match self.guard.take() {
                     Some(guard) => guard,
                     None => Guard::start().await?,
@@ -166,6 +175,7 @@ impl BeatSender {
             return guard.follow(lease);
         }
         guard.stop().await?;
+        info!("this machine pauses its fencing");
         self.guard = None;
         Ok(())
     }
@@ -173,12 +183,7 @@ impl BeatSender {
     fn publish(&self) {
         let is_armed = self.guard.is_some();
         let problem = self.lease.as_ref().filter(|_| !is_armed).map(|lease| self.reason(lease));
-        self.status.own.send_modify(|own| {
-            if std::mem::replace(&mut own.is_armed, is_armed) != is_armed {
-                info!(is_armed, "fencing has changed");
-            }
-            own.beat_problem = problem;
-        });
+        self.status.own.send_modify(|own| (own.is_armed, own.beat_problem) = (is_armed, problem));
     }
 
     fn reason(&self, lease: &Lease) -> String {

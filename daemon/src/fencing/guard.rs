@@ -11,6 +11,7 @@ use muster_state::fencing::lease::Lease;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use super::guard_process::{ARGUMENT, DIRECTORY, GuardOrder, LOCK};
 use crate::process::clock::since_boot;
@@ -50,7 +51,10 @@ impl Guard {
         let deadline = Some(since_boot() + 2 * START_TIMEOUT);
         GuardOrder { deadline, ..GuardOrder::default() }.write()?;
         match timeout(START_TIMEOUT, spawn()).await.unwrap_or_else(|late| Err(late.into())) {
-            Ok(watchdog) => Ok(Self { watchdog, deadline }),
+            Ok(watchdog) => {
+                info!(?watchdog, "this machine resets itself if it loses its peers");
+                Ok(Self { watchdog, deadline })
+            }
             Err(error) => {
                 GuardOrder::default().write()?;
                 Err(error)

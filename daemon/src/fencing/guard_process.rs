@@ -3,13 +3,12 @@
 //! loop of crashes would keep the machine running.
 
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{BufReader, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use muster_files::{PRIVATE_MODE, replace};
+use anyhow::{Context as _, Result, ensure};
 use muster_types::error::chain;
 use muster_types::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
@@ -28,6 +27,9 @@ pub(super) const LOCK: &str = "guard.lock";
 
 const ORDER: &str = "guard.json";
 
+/// Bytes of that file, which is filled with spaces. It is one page, so a crash cannot tear a write.
+const ORDER_SIZE: usize = 4096;
+
 const FEED_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the guard is to do, and what the next `musterd` needs to go on with the beats.
@@ -43,11 +45,18 @@ pub(super) struct GuardOrder {
 
 impl GuardOrder {
     pub(super) fn read() -> Result<Self> {
-        Ok(serde_json::from_slice(&std::fs::read(Path::new(DIRECTORY).join(ORDER))?)?)
+        let file = File::open(Path::new(DIRECTORY).join(ORDER))?;
+        file.lock_shared()?;
+        Ok(serde_json::from_reader(BufReader::new(file))?)
     }
 
+    /// Overwrites the file in place, so that a full `/run` cannot reset the machine.
     pub(super) fn write(&self) -> Result<()> {
-        Ok(replace(&Path::new(DIRECTORY).join(ORDER), &serde_json::to_vec(self)?, PRIVATE_MODE)?)
+        let path = Path::new(DIRECTORY).join(ORDER);
+        let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
+        let text = format!("{:ORDER_SIZE$}", serde_json::to_string(self)?);
+        file.lock()?;
+        Ok(file.write_all(text.as_bytes())?)
     }
 }
 
@@ -64,6 +73,7 @@ pub fn main() -> ExitCode {
 fn open() -> Result<(File, Watchdog)> {
     let lock = File::create(Path::new(DIRECTORY).join(LOCK))?;
     lock.try_lock().context("another guard runs")?;
+    ensure!(GuardOrder::read()?.deadline > Some(since_boot()), "musterd has not asked for a guard");
     let watchdog = Watchdog::open()?;
     take_priority();
     Ok((lock, watchdog))
@@ -76,9 +86,9 @@ fn guard(mut watchdog: Watchdog) -> std::io::Result<()> {
             Ok(None) => return watchdog.stop(),
             Ok(Some(deadline)) if since_boot() < deadline => {
                 watchdog.feed()?;
-                // After a stall, a later end of this process must not add a second late feed.
+                // That was the one late feed which the beats allow for. A kill of this process would add another.
                 if since_boot() >= deadline {
-                    return Err(std::io::ErrorKind::TimedOut.into());
+                    watchdog.reset_in_its_place()?;
                 }
             }
             Ok(Some(deadline)) if since_boot() > deadline + watchdog.timeout() + FEED_INTERVAL => {

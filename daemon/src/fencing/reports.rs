@@ -22,13 +22,11 @@ use tracing::{debug, info, warn};
 use super::guard_process::DIRECTORY;
 use super::records;
 use crate::disruption::participant::Participant;
+use crate::machine::state_dir::FENCING_MARKER;
 use crate::status::fencing::FencingStatus;
 
 /// Exists in [`DIRECTORY`] once kubelet may run in this boot.
 const ADMITTED: &str = "admitted";
-
-/// Exists in the state directory while the cluster may have a record of this node.
-const MARKER: &str = "fencing";
 
 /// Longest wait of kubelet on a node without a record. No fence comes about without an admin then, and kubelet may have to
 /// free the disk for the control plane.
@@ -36,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval of the reports while something is awaited, and while the node has its record.
+/// Intervals of the reports: while kubelet waits, while the node cannot fence itself, and while it can.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const WITNESS_INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -68,7 +66,8 @@ impl BootReporter {
             Self { own, status, record, used: record, replies, needs_record, gives_up_at: None };
         if !Path::new(DIRECTORY).join(ADMITTED).exists() {
             reporter.hold("the control plane's word that this node is not fenced");
-            reporter.gives_up_at = (!reporter.marker().exists()).then(|| Instant::now() + PATIENCE);
+            let has_no_record = reporter.marker().try_exists().is_ok_and(|exists| !exists);
+            reporter.gives_up_at = has_no_record.then(|| Instant::now() + PATIENCE);
         }
         if keeper::runs_inherited(KUBELET) {
             reporter.admit();
@@ -78,7 +77,7 @@ impl BootReporter {
 
     /// Never returns.
     pub(super) async fn run(mut self) {
-        let mut node = self.own.node.status.clone();
+        let (mut node, mut own) = (self.own.node.status.clone(), self.status.own.subscribe());
         loop {
             let version = node.get(|node| node.config.version);
             let pause = Box::pin(self.report()).await.unwrap_or_else(|error| {
@@ -88,8 +87,13 @@ impl BootReporter {
             if self.gives_up_at.is_some_and(|at| at <= Instant::now()) {
                 self.admit();
             }
+            let lacks_witnesses = async {
+                sleep(WITNESS_INTERVAL).await;
+                own.wait_for(|own| own.beat_problem.is_some()).await.is_ok()
+            };
             tokio::select! {
                 () = sleep(pause) => {}
+                true = lacks_witnesses => {}
                 () = node.wait_until(|node| node.config.version != version) => {}
                 () = self.needs_record.notified() => self.record = LogIndex(0),
             }
@@ -177,7 +181,7 @@ impl BootReporter {
     }
 
     fn marker(&self) -> PathBuf {
-        self.own.node.paths.state_dir.join(MARKER)
+        self.own.node.paths.state_dir.join(FENCING_MARKER)
     }
 
     async fn keep_marker(&self, is_wanted: bool) -> Result<()> {

@@ -11,6 +11,7 @@ use muster_transport::endpoint::NodeChannel;
 use muster_types::time::whole_millis;
 use muster_types::{LogIndex, NodeId};
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::process::clock::since_boot;
 use crate::status::LocalNode;
@@ -18,16 +19,16 @@ use crate::status::LocalNode;
 /// Time limit of a call. Later ones do not wait for it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns `None` without an answer.
-pub(super) async fn send_beat(witness: NodeChannel, beat: Beat) -> Option<BeatAnswer> {
+pub(super) async fn send_beat(witness: NodeChannel, beat: Beat) -> Result<BeatAnswer, Code> {
     let request = BeatRequest {
         record: beat.record.0,
         ticket: beat.ticket,
-        sent_ns: beat.sent.as_nanos().try_into().ok()?,
+        sent_ns: beat.sent.as_nanos().try_into().unwrap_or(u64::MAX),
         silence_ms: beat.silence.map(whole_millis),
     };
-    let reply = timeout(CALL_TIMEOUT, NodeClient::new(witness).beat(request)).await.ok()?.ok()?;
-    Some(match reply.into_inner().outcome {
+    let reply = timeout(CALL_TIMEOUT, NodeClient::new(witness).beat(request)).await;
+    let reply = reply.map_err(|_| Code::DeadlineExceeded)?.map_err(|status| status.code())?;
+    Ok(match reply.into_inner().outcome {
         Some(beat_reply::Outcome::Accepted(is_leaving)) => BeatAnswer::Accepted { is_leaving },
         Some(beat_reply::Outcome::Ticket(ticket)) => BeatAnswer::Ticket(ticket),
         Some(beat_reply::Outcome::Refused(_)) => BeatAnswer::Refused,

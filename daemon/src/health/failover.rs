@@ -10,7 +10,7 @@ pub(super) fn waiting_pods(inputs: &HealthInputs) -> RuleOutcome {
     inputs.probes.addons.waiting_pods.judge(|nodes| {
         found(nodes.iter().map(|(name, pods)| {
             let text = format!(
-                "{} will not start elsewhere until {name} is known to be off",
+                "the machine of {name} does not answer, and these pods wait for it: {}",
                 short_list(pods)
             );
             Finding::on(name.as_str(), text)

@@ -74,9 +74,13 @@ pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// The directory of etcd's data from before the last restores.
 pub(crate) const ETCD_BEFORE_RESTORE: &str = "etcd-before-restore";
 
+/// Exists while the cluster may have a record by which this machine fences itself.
+pub(crate) const FENCING_MARKER: &str = "fencing";
+
 /// The entries that a worker needs. A demotion erases all others, so a new file of workers must be added here.
-pub(crate) const WORKER_ENTRIES: [&str; 29] = [
+pub(crate) const WORKER_ENTRIES: [&str; 30] = [
     "format",
+    FENCING_MARKER,
     LOCK,
     "identity.key",
     "birth",

@@ -232,7 +232,8 @@ impl MembershipCheck {
             } else {
                 silent + CHECK_INTERVAL
             };
-            if silent < DISCONNECT_TIMEOUT && !self.needs_certificate() {
+            let was_rejected = self.status.reader().fencing().take_rejection();
+            if silent < DISCONNECT_TIMEOUT && !self.needs_certificate() && !was_rejected {
                 if silent.is_zero() {
                     sampler = AddressSampler::new(Arc::clone(&self.hints.borrow()));
                 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_gossip::LivenessState;
 use muster_kubernetes::api::dead_pods::FencePlan;
+use muster_kubernetes::api::dead_taints::{LEASE_INTERVAL, has_renewed_lease};
 use muster_kubernetes::api::{ApiError, KubernetesApiClient, nodes};
 use muster_kubernetes_objects::Node;
 use muster_messages::operator as wire;
@@ -17,6 +18,7 @@ use super::context::{Caller, Operations};
 use crate::kubernetes::failover::probe::is_gone;
 use crate::operation_error::OperationError;
 use crate::pki::kubernetes_keys::NOT_ENABLED;
+use crate::process::clock;
 
 /// Longest wait for the leader to delete the pods, and the interval of the checks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,6 +46,14 @@ impl Operations {
                 "Kubernetes has no Node {name}, so no pod waits for it"
             ))
         })?;
+        // A firewall may drop the probes of a machine whose `musterd` hangs.
+        let has_renewed = has_renewed_lease(&mut client, name, clock::now_millis()).await;
+        if has_renewed.map_err(|error| api_failure(&error))? {
+            let reason =
+                format!("the kubelet of {name} has reported within the last {LEASE_INTERVAL:?}");
+            return Err(OperationError::refused(reason)
+                .with_advice("again after that time, if the machine is off"));
+        }
         let plan = FencePlan::read(&mut client, name).await.map_err(|error| api_failure(&error))?;
         let mut is_pending = false;
         if !request.dry_run {

@@ -79,6 +79,7 @@ fn a_dead_machine_loses_its_stateless_pods_at_once_and_the_others_by_a_fence() {
         let waiting = cluster.until_health_check("waiting-pods", "warning")?;
         ensure!(waiting.detail.contains("default/web-db-0"), "{waiting:?}");
 
+        eventually("the plan", || cluster.run("node fence worker-1 --dry-run")?.success())?;
         // Without a terminal, nobody has said that it is off.
         ensure!(cluster.run("node fence worker-1")?.code != Some(0));
         ensure_events(&cluster, "fence-node", 0)?;

@@ -7,13 +7,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use muster_tests::database::Database;
 use muster_tests::lab::{AddressFamilies, Lab, LabProcess};
+use muster_tests::releases::{import_script, trust_releases};
 use muster_tests::wait::always;
 use muster_tests::{
     ClusterPlan, DaemonVersion, LabCluster, LabHost, eventually, exclusive_scenario, report,
 };
+use muster_types::VERSION;
+use serde_json::json;
 
 use super::failover::{isolate, leader, signal};
-use super::kubectl::{Kubectl, configure, until_ready};
+use super::kubectl::{Kubectl, until_ready};
+use super::machine::shell;
 
 /// More than a reset takes, and more than a fence takes.
 const RESET_TIME: Duration = Duration::from_secs(11);
@@ -36,15 +40,12 @@ impl<'a> Site<'a> {
         cluster.nodes.values_mut().for_each(|node| node.is_under_init = true);
         cluster.start_all()?;
         let kubectl = until_ready(&cluster)?;
+        trust_releases(&cluster)?;
         let current =
             cluster.nodes.iter().filter(|(_, node)| node.version == DaemonVersion::Current);
-        let names: Vec<_> = current.map(|(name, _)| name.clone()).collect();
-        configure(
-            &cluster,
-            &format!(
-                "patches: [{{match: {{name: {names:?}}}, patch: {{machine: {{fencing: true}}}}}}]"
-            ),
-        )?;
+        let names: Vec<_> = current.map(|(name, _)| name).collect();
+        let patch = json!({"patches": [{"match": {"name": names}, "patch": {"machine": {"fencing": true}}}]});
+        cluster.ctl(&["config", "patch", "--yes", "-p", &patch.to_string()])?.success()?;
         let apply = format!("apply -f {}", database.manifest(first_node)?.display());
         eventually("the database", || kubectl.run(&apply)?.success())?;
         database.until_writers(1)?;
@@ -181,6 +182,11 @@ fn no_machine_resets_while_it_hears_a_peer_or_has_paused() {
         site.nothing_happens("a crash of musterd", RESET_TIME)?;
         site.until_armed()?;
 
+        let run = "mount -o remount,size=$(df --output=used /run | tail -1)k /run";
+        shell(&site.host("worker-2"), run)?.success()?;
+        site.nothing_happens("a full /run", RESET_TIME)?;
+        shell(&site.host("worker-2"), "mount -o remount,size=1g /run")?.success()?;
+
         lab.lose(20)?;
         site.nothing_happens("20 % loss", 2 * FENCE_TIME)?;
         lab.heal()?;
@@ -259,7 +265,7 @@ fn five_voters_with_ipv6_outlast_restarts_and_fence_their_leader() {
 }
 
 #[test]
-fn a_worker_of_the_last_release_is_no_witness_and_returns_from_a_fence() {
+fn a_worker_of_the_last_release_returns_from_a_fence_and_no_upgrade_or_shutdown_resets() {
     exclusive_scenario("fencing-last-release", |lab| {
         let mut cluster = LabCluster::plan(lab, &ClusterPlan::of(1).workers(3).kubernetes())?;
         cluster.node_mut("worker-3").version = DaemonVersion::Previous;
@@ -267,12 +273,24 @@ fn a_worker_of_the_last_release_is_no_witness_and_returns_from_a_fence() {
         site.kubectl.run("cordon cp-1")?.success()?;
         site.cut_power("worker-3")?;
         site.nothing_happens("a machine without fencing", FENCE_TIME)?;
-        site.cluster.run("node fence worker-3 --yes")?.success()?;
+        eventually("the fence", || site.cluster.run("node fence worker-3 --yes")?.success())?;
         site.database.until_writers(2)?;
         lab.heal()?;
         site.cluster.boot("worker-3")?;
         site.cluster.until_health_check("fences", "ok")?;
         site.until_armed()?;
-        site.fails_over("cut off", Site::isolate)
+        site.fails_over("cut off", Site::isolate)?;
+
+        import_script(&site.cluster, VERSION, "", DaemonVersion::Current)?;
+        let upgrade = format!("upgrade --release {VERSION} --allow-outage --settle 1s --watch");
+        site.cluster.run(&upgrade)?.success()?;
+        site.nothing_happens("an upgrade", RESET_TIME)?;
+        site.until_armed()?;
+
+        // The driver leaves the machines on, and then their network goes.
+        site.cluster.write_hook("driver", "exit 0")?;
+        site.cluster.run("shutdown --cluster --yes")?.success()?;
+        lab.isolate_all(&site.cluster.nodes.values().map(|node| &node.host).collect::<Vec<_>>())?;
+        site.nothing_happens("a shutdown of the cluster", RESET_TIME)
     });
 }

@@ -55,8 +55,8 @@ enum FenceStep {
 /// `boot` is that of the Node's last status.
 fn next_step(fence: &Fence, boot: &str, is_alive: bool, is_released: bool) -> FenceStep {
     if boot != fence.boot {
-        // Its kubelet has not waited. A pod that it still has is not replaced, and may run.
-        FenceStep::Lift
+        // Its kubelet has not waited, unless etcd was restored. A pod that it still has is not replaced, and may run.
+        if is_alive { FenceStep::Lift } else { FenceStep::Wait }
     } else if fence.has_returned {
         FenceStep::ReleaseAndLift
     } else if is_alive || is_released {
@@ -79,10 +79,12 @@ impl FenceController {
     }
 
     async fn follow_fence(&mut self, member: &Member, fence: &Fence) -> anyhow::Result<()> {
-        let (is_alive, is_released) =
-            (self.is_alive(&member.id), self.released.contains(&fence.id));
+        let (is_alive, cached) = (self.is_alive(&member.id), self.failover.node(&member.name));
+        // A restore of etcd takes the taints away, and brings the pods back.
+        let is_released = self.released.contains(&fence.id)
+            && cached.as_ref().is_none_or(|it| it.dead_taints.is_gone);
         let step = |boot: &str| next_step(fence, boot, is_alive, is_released);
-        if self.failover.node(&member.name).is_some_and(|it| step(&it.boot) == FenceStep::Wait) {
+        if cached.is_some_and(|it| step(&it.boot) == FenceStep::Wait) {
             return Ok(());
         }
         let plan = FencePlan::read(&mut self.client, &member.name).await?;
@@ -207,7 +209,7 @@ mod tests {
             (false, "old", true, false, Wait),
             (true, "old", true, true, ReleaseAndLift),
             (true, "new", true, false, Lift),
-            (false, "new", false, false, Lift),
+            (false, "new", false, false, Wait),
         ] {
             let fence = Fence { id: LogIndex(1), boot: "old".to_owned(), has_returned };
             assert_eq!(

@@ -206,9 +206,8 @@ impl Failover {
         name: &NodeName,
     ) -> Result<usize, ApiError> {
         let state = self.group.state();
-        let mut disrupted = state.rollout().into_iter().flat_map(|rollout| rollout.disrupted());
         // An older leader would never remove the taint. A rollout expects its node back.
-        if state.feature_level() < FENCING || disrupted.any(|holder| holder.node == node) {
+        if state.feature_level() < FENCING || state.is_disrupted(&node) {
             return Ok(0);
         }
         let mut object = client.get(&format!("{}/{name}", nodes::PATH)).await?;

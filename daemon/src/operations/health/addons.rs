@@ -3,11 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use muster_gossip::LivenessState;
 use muster_kubernetes::api::dead_pods::FencePlan;
 use muster_kubernetes::api::{KubernetesApiClient, addons};
 use muster_messages::operator as wire;
-use muster_state::ClusterState;
+use muster_state::feature_level::FENCING;
+use muster_state::{ClusterState, Member};
 use muster_types::error::chain;
 use muster_types::{NodeId, NodeName};
 use tokio::task::spawn_blocking;
@@ -17,6 +19,7 @@ use crate::config::agreed;
 use crate::health::addons::are_configured;
 use crate::health::finding::Finding;
 use crate::health::inputs::{AddonReports, Probed};
+use crate::kubernetes::failover::probe::is_silent;
 use crate::kubernetes::manifest_files;
 use crate::operations::context::{Caller, Operations};
 
@@ -54,21 +57,29 @@ impl Operations {
         &self,
         state: &ClusterState,
     ) -> Result<Vec<(NodeName, Vec<String>)>, String> {
-        let liveness = self.liveness();
-        let is_missing = |id: &NodeId| {
-            let seen = liveness.get(id).map(|seen| seen.state);
-            matches!(seen, Some(LivenessState::Down | LivenessState::Unknown))
-        };
-        let missing =
-            state.members().filter(|it| is_missing(&it.id) && !state.fences().contains_key(&it.id));
-        let names: Vec<_> = missing.map(|member| member.name.clone()).take(MAX_MISSING).collect();
-        let mut waiting = Vec::new();
-        for name in names {
-            let plan = FencePlan::read(&mut self.local_api()?, &name).await;
-            waiting.push((name, plan.map_err(|error| failed(&error))?.released));
+        if state.feature_level() < FENCING {
+            return Ok(Vec::new());
         }
+        let liveness = self.liveness();
+        let is_missing =
+            |id: &NodeId| liveness.get(id).is_some_and(|seen| seen.state != LivenessState::Alive);
+        let missing =
+            state.members().filter(|it| is_missing(&it.id) && !state.is_disrupted(&it.id));
+        let mut asked = Vec::new();
+        for member in missing.take(MAX_MISSING) {
+            asked.push(self.waiting_pods_of(member));
+        }
+        let mut waiting = try_join_all(asked).await?;
         waiting.retain(|(_, pods)| !pods.is_empty());
         Ok(waiting)
+    }
+
+    /// Returns none if only the member's `musterd` is away.
+    async fn waiting_pods_of(&self, member: &Member) -> Result<(NodeName, Vec<String>), String> {
+        let plan = FencePlan::read(&mut self.local_api()?, &member.name).await;
+        let pods = plan.map_err(|error| failed(&error))?.released;
+        let do_wait = !pods.is_empty() && is_silent(&self.node, &member.id).await;
+        Ok((member.name.clone(), if do_wait { pods } else { Vec::new() }))
     }
 
     async fn unready_workloads(&self, state: &ClusterState) -> Result<Vec<String>, String> {

@@ -124,7 +124,9 @@ impl ClusterState {
             FencingChange::Fence { node, boot, record, by } => {
                 self.authorize_actor(by, OperatorMethod::FenceNode)?;
                 self.check_boot(node, boot)?;
-                if self.fencing.fences.contains_key(node) {
+                // An admin may replace the fence of another boot than the Node has.
+                let standing = self.fencing.fences.get(node);
+                if standing.is_some_and(|fence| record.is_some() || fence.boot == *boot) {
                     return Ok(CommandOutcome::Unchanged);
                 }
                 if record.is_some() && *record != self.fencing_record(node).map(|now| now.id) {

@@ -16,7 +16,7 @@ use crate::{AuditActor, CommandOutcome};
 
 const STEP: Duration = BEAT_INTERVAL;
 const STEPS: u32 = 400;
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 4000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
@@ -356,7 +356,7 @@ fn each_rule_is_needed() {
     ];
     // The right rules pass these seeds.
     unnoticed.retain(|mutant| {
-        let found = (0..20000).filter(|seed| World::new(*seed, Some(*mutant), replica.clone()).run().is_none()).take(3).collect::<Vec<_>>(); eprintln!("{mutant:?} {found:?}"); found.is_empty() //TMP
+        (0..SEEDS).all(|seed| World::new(seed, Some(*mutant), replica.clone()).run().is_some())
     });
     assert_eq!(unnoticed, []);
 }

@@ -397,6 +397,11 @@ impl ClusterState {
         self.rollouts.ended.iter().chain(self.open_rollouts())
     }
 
+    /// Returns true if a member holds the disruption slot for the present rollout.
+    pub fn is_disrupted(&self, node: &NodeId) -> bool {
+        self.rollout().is_some_and(|rollout| self.holds_slot(node, rollout.id))
+    }
+
     /// The control-plane node that holds the disruption slot.
     pub fn disrupted_control_plane(&self) -> Option<NodeId> {
         let is_control_plane =
