@@ -47,6 +47,6 @@ The cluster is running. Try
   export PATH=$bin:$components:\$PATH
   kubectl get pods -o wide
   musterctl services -n all
-  docker kill muster-demo-cp-3      a power cut; 'musterctl cluster start' boots the node again
+  musterctl cluster power-cut cp-3  a power cut; 'musterctl cluster start' boots the node again
   musterctl cluster destroy         removes the cluster, also from your kubeconfig
 TEXT
