@@ -67,6 +67,7 @@ os_part space 'a full or damaged state partition: its reserve, its repairs, back
 os_part adopt 'maintenance mode, a stranger, bad configurations, machine.install.image, a reboot for the configuration'
 os_part kubernetes 'a config drive, no DHCP; a pod with NFS and an encrypted XFS disk; upgrades of Kubernetes and of the OS'
 os_part rebuild 'a lost machine with Kubernetes returns from its backup, with the programs of the shared build'
+os_part fencing 'softdog and a hardware watchdog reset a cut-off worker before its pod starts elsewhere'
 os_part secure 'Secure Boot and encryption: unsigned images, upgrades, a moved disk, a cleared TPM, a changed dbx'
 os_part secure-install 'Secure Boot and encryption from a CD and by adoption; SMBIOS; an unsigned medium; no TPM; reset'
 os_part extensions 'qemu-guest-agent and open-iscsi; broken, foreign and large extensions; upgrade and rollback'

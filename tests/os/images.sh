@@ -57,7 +57,7 @@ images_of() {
     programs=$MUSTER_BIN small smoke 1 --formats raw
     return
   fi
-  if [[ $1 == rebuild ]]; then
+  if [[ $1 == rebuild || $1 == fencing ]]; then
     deploy/kubernetes/prepare.sh
     programs=$MUSTER_BIN image rebuild 1 --formats raw --drivers virtio --components target/kubernetes
     return

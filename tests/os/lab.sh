@@ -57,8 +57,9 @@ add_card() {
 
 # Starts machine N. Its disk is $work/N.disk. Arguments: N, further options of QEMU.
 # With the directory $work/N.tpm, it has a TPM and Secure Boot, at first in setup mode. `architecture` may be arm64.
+# With an empty `watchdog` it has none.
 power_on() {
-  local n=$1 card=() firmware=OVMF/OVMF_CODE_4M.fd variables=OVMF/OVMF_VARS_4M.fd
+  local n=$1 card=() watchdog=${watchdog-i6300esb} firmware=OVMF/OVMF_CODE_4M.fd variables=OVMF/OVMF_VARS_4M.fd
   local qemu=(qemu-system-x86_64 -machine q35 "${processor[@]}")
   if [[ ${architecture-} == arm64 ]]; then
     qemu=(qemu-system-aarch64 -machine virt -cpu cortex-a72) firmware=AAVMF/AAVMF_CODE.fd variables=AAVMF/AAVMF_VARS.fd
@@ -73,7 +74,7 @@ power_on() {
   "${qemu[@]}" -m "${memory:-1536}" \
     -nodefaults -display none -daemonize -pidfile "$work/$n.pid" -uuid "00000000-0000-4000-8000-00000000000$n" \
     -chardev "file,id=console,path=$work/$n.console,append=on" -serial chardev:console \
-    -monitor "unix:$work/$n.monitor,server,nowait" -device i6300esb -device virtio-rng-pci "${card[@]}" \
+    -monitor "unix:$work/$n.monitor,server,nowait" ${watchdog:+-device "$watchdog"} -device virtio-rng-pci "${card[@]}" \
     -drive "if=pflash,format=raw,readonly=on,file=/usr/share/$firmware" \
     -drive "if=pflash,format=raw,file=$work/$n.vars" "${@:2}" \
     -drive "if=none,id=disk,format=raw,cache=unsafe,discard=unmap,file=$work/$n.disk" \
