@@ -122,7 +122,7 @@ fn the_graph_holds_what_is_known_to_be_linked() -> Result<()> {
 }
 
 /// The folders of `daemon/src`. Each imports only those before it.
-const DAEMON_LAYERS: [&str; 26] = [
+const DAEMON_LAYERS: [&str; 27] = [
     "process",
     "machine",
     "raft",
@@ -139,6 +139,7 @@ const DAEMON_LAYERS: [&str; 26] = [
     "history",
     "health",
     "disruption",
+    "fencing",
     "rollout",
     "kubernetes",
     "metrics",
