@@ -11,7 +11,9 @@ use muster_messages::node::ReportBootReply;
 use muster_state::fencing::lease::{BEAT_INTERVAL, Lease};
 use muster_state::fencing::witness::{Beat, BeatAnswer};
 use muster_types::error::chain;
+use muster_types::kubernetes::KUBELET;
 use muster_types::{LogIndex, NodeId};
+use muster_units::units::{UnitHealth, UnitName};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::Code;
@@ -21,7 +23,7 @@ use super::guard::Guard;
 use super::witness::send_beat;
 use crate::process::clock::since_boot;
 use crate::status::fencing::FencingStatus;
-use crate::status::{LocalNode, NodeLifecycleStage};
+use crate::status::{LocalNode, NodeLifecycleStage, PublishedUnit};
 
 /// Time after which a guard that has failed is started again.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -145,8 +147,7 @@ impl BeatSender {
         }
         let may_promise = !self.status.own.borrow().is_leaving
             && !self.node.status.cluster_shutdown().has_begun()
-            && (self.guard.is_some()
-                || self.failure.as_ref().is_none_or(|(_, at)| *at <= Instant::now()));
+            && (self.guard.is_some() || self.may_start_guard());
         if let Some(lease) = &mut self.lease {
             if may_promise && lease.should_promise(since_boot()) {
                 // A stop that begins while the guard starts must wait for the pause.
@@ -169,6 +170,16 @@ impl BeatSender {
         Ok(())
     }
 
+    fn may_start_guard(&self) -> bool {
+        self.is_kubelet_ready() && self.failure.as_ref().is_none_or(|(_, at)| *at <= Instant::now())
+    }
+
+    /// While the units start, a slow machine may starve `musterd` for longer than a beat holds.
+    fn is_kubelet_ready(&self) -> bool {
+        let is_ready = |unit: &PublishedUnit| unit.status.health == UnitHealth::Healthy;
+        self.node.status.get(|node| node.units.get(&UnitName::new(KUBELET)).is_some_and(is_ready))
+    }
+
     async fn update_guard(&mut self) -> Result<()> {
         let Some(guard) = &mut self.guard else { return Ok(()) };
         if let Some(lease) = self.lease.as_ref().filter(|lease| lease.deadline().is_some()) {
@@ -189,6 +200,9 @@ impl BeatSender {
     fn reason(&self, lease: &Lease) -> String {
         if let Some((error, _)) = &self.failure {
             return error.clone();
+        }
+        if !self.is_kubelet_ready() {
+            return "its kubelet is not ready".to_owned();
         }
         let trust = self.node.trust.borrow();
         let absent = lease.absent(since_boot()).filter_map(|id| trust.directory.get(&id));

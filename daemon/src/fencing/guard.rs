@@ -107,7 +107,7 @@ async fn spawn() -> Result<Duration> {
     // The file of this program may have been replaced.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("musterd").arg(ARGUMENT).env_remove("NOTIFY_SOCKET").process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().context("cannot start the guard")?;
     let mut line = String::new();
     BufReader::new(child.stdout.take().context("no pipe")?).read_line(&mut line).await?;

@@ -67,7 +67,11 @@ pub fn main() -> ExitCode {
     // If `musterd` has ended meanwhile, the next one finds this process.
     writeln!(std::io::stdout(), "{}", serde_json::json!(outcome)).ok();
     let Ok((_lock, watchdog)) = opened else { return ExitCode::FAILURE };
-    if guard(watchdog).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let Err(error) = guard(watchdog) else { return ExitCode::SUCCESS };
+    // Only now, because a write to the log may block.
+    writeln!(std::io::stderr(), "musterd: the guard of the watchdog has failed: {}", chain(&error))
+        .ok();
+    ExitCode::FAILURE
 }
 
 fn open() -> Result<(File, Watchdog)> {

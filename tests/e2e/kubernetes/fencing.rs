@@ -182,10 +182,10 @@ fn no_machine_resets_while_it_hears_a_peer_or_has_paused() {
         site.nothing_happens("a crash of musterd", RESET_TIME)?;
         site.until_armed()?;
 
-        let run = "mount -o remount,size=$(df --output=used /run | tail -1)k /run";
-        shell(&site.host("worker-2"), run)?.success()?;
+        let fill = "mount -o remount,size=100m /run && ! cat /dev/zero >/run/fill";
+        shell(&site.host("worker-2"), fill)?.success()?;
         site.nothing_happens("a full /run", RESET_TIME)?;
-        shell(&site.host("worker-2"), "mount -o remount,size=1g /run")?.success()?;
+        shell(&site.host("worker-2"), "rm /run/fill")?.success()?;
 
         lab.lose(20)?;
         site.nothing_happens("20 % loss", 2 * FENCE_TIME)?;
