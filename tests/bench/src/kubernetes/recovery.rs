@@ -71,7 +71,7 @@ pub(crate) fn run(bench: &mut BenchRun) -> Result<()> {
     let disk = PreloadedDisk::install()?;
     let (mut ours, mut theirs, count) = (Times::default(), Times::default(), bench.amount(3, 1));
     for time in 1..=count {
-        for (disk, times) in [(Some(&disk), &mut theirs), (None, &mut ours)] {
+        for (disk, times) in [(None, &mut ours), (Some(&disk), &mut theirs)] {
             let name = if disk.is_some() { "kubeadm" } else { "musterd" };
             say(&format!("recovery: {name}, {time} of {count}"));
             Subject::start(&Lab::new()?, (1, 2), disk)?.measure_small(times)?;
