@@ -1,6 +1,6 @@
 //! Reports this machine's boot to the control plane. The reply lets kubelet start, and has the record for the beats.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use rand::seq::IteratorRandom as _;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::guard_process::DIRECTORY;
 use super::records;
@@ -51,6 +51,10 @@ pub(super) struct BootReporter {
     needs_record: Arc<Notify>,
     /// The time at which kubelet starts without a reply.
     gives_up_at: Option<Instant>,
+    /// By the last reply, or before the first one by the marker.
+    may_have_setting: bool,
+    /// The last report has failed.
+    has_failed: bool,
 }
 
 impl BootReporter {
@@ -62,12 +66,22 @@ impl BootReporter {
         needs_record: Arc<Notify>,
     ) -> Self {
         let status = own.node.status.fencing();
-        let mut reporter =
-            Self { own, status, record, used: record, replies, needs_record, gives_up_at: None };
+        let marker = own.node.paths.state_dir.join(FENCING_MARKER);
+        let may_have_setting = marker.try_exists().unwrap_or(true);
+        let mut reporter = Self {
+            own,
+            status,
+            record,
+            used: record,
+            replies,
+            needs_record,
+            gives_up_at: None,
+            may_have_setting,
+            has_failed: false,
+        };
         if !Path::new(DIRECTORY).join(ADMITTED).exists() {
             reporter.hold("the control plane's word that this node is not fenced");
-            let has_no_record = reporter.marker().try_exists().is_ok_and(|exists| !exists);
-            reporter.gives_up_at = has_no_record.then(|| Instant::now() + PATIENCE);
+            reporter.gives_up_at = (!may_have_setting).then(|| Instant::now() + PATIENCE);
         }
         if keeper::runs_inherited(KUBELET) {
             reporter.admit();
@@ -81,7 +95,7 @@ impl BootReporter {
         loop {
             let version = node.get(|node| node.config.version);
             let pause = Box::pin(self.report()).await.unwrap_or_else(|error| {
-                debug!(error = chain(&*error), "the boot is not reported");
+                self.show_failure(&chain(&*error));
                 RETRY_INTERVAL
             });
             if self.gives_up_at.is_some_and(|at| at <= Instant::now()) {
@@ -100,13 +114,29 @@ impl BootReporter {
         }
     }
 
+    /// Logs the first failure in a row. A node that may have the setting also tells `health` why it is not armed.
+    fn show_failure(&mut self, error: &str) {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            info!(error, "cannot report this boot to the control plane; retrying");
+        }
+        self.status.own.send_modify(|own| {
+            if self.may_have_setting && !own.is_armed {
+                own.record_problem = Some(format!("it cannot report its boot: {error}"));
+            }
+        });
+    }
+
     /// Returns the time until the next report.
     async fn report(&mut self) -> Result<Duration> {
-        let Some(mut reply) = timeout(CALL_TIMEOUT, Box::pin(self.call())).await?? else {
+        let reply = timeout(CALL_TIMEOUT, Box::pin(self.call())).await;
+        let reply = reply.context("no control plane with a majority has answered")??;
+        self.has_failed = false;
+        let Some(mut reply) = reply else {
+            self.status.own.send_modify(|own| own.record_problem = None);
             self.admit();
             return Ok(Duration::MAX);
         };
-        self.record = LogIndex(reply.record);
+        (self.record, self.may_have_setting) = (LogIndex(reply.record), reply.is_enabled);
         if !reply.is_fenced {
             self.admit();
         } else if self.holds_kubelet() {
@@ -180,12 +210,8 @@ impl BootReporter {
         Ok(Some(client.report_boot(request).await?.into_inner()))
     }
 
-    fn marker(&self) -> PathBuf {
-        self.own.node.paths.state_dir.join(FENCING_MARKER)
-    }
-
     async fn keep_marker(&self, is_wanted: bool) -> Result<()> {
-        let path = self.marker();
+        let path = self.own.node.paths.state_dir.join(FENCING_MARKER);
         let keep = move || match (is_wanted, path.try_exists()?) {
             (true, false) => Ok(replace(&path, &[], PRIVATE_MODE)?),
             (false, true) => Ok(std::fs::remove_file(&path)?),
